@@ -2,7 +2,6 @@ package fence
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -32,21 +31,26 @@ type AddressedExporter struct {
 
 	mu      sync.Mutex
 	exports map[drivers.ExportID]*addressedExport
+	users   map[netip.Addr]int // the number of exports with each address
 	wake    chan struct{}
+	renewAt time.Time // used only by Run
 }
 
 type addressedExport struct {
-	address netip.Prefix
-	epoch   uint64
-	renewAt time.Time // used only by Run
-	err     error     // result of the last renewal
+	replica   cairn.ReplicaID
+	address   netip.Prefix
+	epoch     uint64
+	isRenewed bool  // at the last attempt; used only by Run
+	err       error // result of the last renewal
 }
 
 // Export implements drivers.Exporter.
 func (a *AddressedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	locations, err := a.Exporter.Export(ctx, spec)
 	if err == nil {
-		a.Addresses.probeIfNew(ctx, spec)
+		err = a.Addresses.probeIfNew(ctx, spec)
+	}
+	if err == nil {
 		a.setAddress(ctx, spec.ID, spec.Address, spec.Epoch)
 	}
 	return locations, err
@@ -64,10 +68,15 @@ func (a *AddressedExporter) setAddress(ctx context.Context, id drivers.ExportID,
 	wake := a.wakeChannel()
 	a.mu.Lock()
 	old := a.exports[id]
+	if old != nil {
+		if a.users[old.address.Addr()]--; a.users[old.address.Addr()] == 0 {
+			delete(a.users, old.address.Addr())
+		}
+	}
 	if !address.IsValid() {
 		delete(a.exports, id)
-	} else if old == nil || old.address != address || old.epoch != epoch {
-		a.exports[id] = &addressedExport{address: address, epoch: epoch}
+	} else if a.users[address.Addr()]++; old == nil || old.address != address || old.epoch != epoch {
+		a.exports[id] = &addressedExport{replica: id.Replica, address: address, epoch: epoch}
 	}
 	a.mu.Unlock()
 	select {
@@ -86,7 +95,7 @@ func (a *AddressedExporter) wakeChannel() chan struct{} {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.wake == nil {
-		a.wake, a.exports = make(chan struct{}, 1), make(map[drivers.ExportID]*addressedExport)
+		a.wake, a.exports, a.users = make(chan struct{}, 1), make(map[drivers.ExportID]*addressedExport), make(map[netip.Addr]int)
 	}
 	return a.wake
 }
@@ -95,20 +104,20 @@ func (a *AddressedExporter) wakeChannel() chan struct{} {
 func (a *AddressedExporter) Has(address netip.Addr) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, x := range a.exports {
-		if x.address.Addr() == address {
-			return true
-		}
-	}
-	return false
+	return a.users[address] > 0
 }
 
-// Err returns why service addresses are missing, or nil.
-func (a *AddressedExporter) Err() (err error) {
+// Err returns why service addresses are missing, or nil. It names the first of them.
+func (a *AddressedExporter) Err() error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	for _, x := range slices.SortedFunc(maps.Values(a.exports), func(x, y *addressedExport) int { return x.address.Addr().Compare(y.address.Addr()) }) {
-		err = errors.Join(err, x.err)
+	failed := slices.DeleteFunc(slices.Collect(maps.Values(a.exports)), func(x *addressedExport) bool { return x.err == nil })
+	if len(failed) == 0 {
+		return nil
+	}
+	err := slices.MinFunc(failed, func(x, y *addressedExport) int { return x.address.Compare(y.address) }).err
+	if len(failed) > 1 {
+		return fmt.Errorf("%d service addresses fail, such as: %w", len(failed), err)
 	}
 	return err
 }
@@ -117,13 +126,12 @@ func (a *AddressedExporter) Err() (err error) {
 func (a *AddressedExporter) Run(ctx context.Context) {
 	for wake := a.wakeChannel(); ; {
 		a.mu.Lock()
-		exports := maps.Clone(a.exports)
+		hasExports := len(a.exports) > 0
 		a.mu.Unlock()
 		var tick <-chan time.Time
-		for id, x := range exports {
-			a.renewIfDue(ctx, id, x)
-		}
-		if len(exports) > 0 {
+		if hasExports {
+			a.renewDue(ctx)
+			a.Addresses.announceDue()
 			tick = time.After(addressInterval)
 		}
 		select {
@@ -135,22 +143,69 @@ func (a *AddressedExporter) Run(ctx context.Context) {
 	}
 }
 
-func (a *AddressedExporter) renewIfDue(ctx context.Context, id drivers.ExportID, x *addressedExport) {
-	life := a.Lease()
-	if time.Now().Before(x.renewAt) || life <= 0 || a.Guard.Check(id.Replica, x.epoch) != nil {
+// renewDue renews all addresses together after a third of the lease, and adds new ones immediately.
+func (a *AddressedExporter) renewDue(ctx context.Context) {
+	now, life := time.Now(), a.Lease()
+	if life <= 0 {
+		a.Addresses.allowExpiry(anyAddress)
+		a.renewAt = now
 		return
 	}
-	x.renewAt = time.Now().Add(life / 3)
-	var err error
-	if a.Unsupported != nil {
-		err = fmt.Errorf("service address %s: %w", x.address, a.Unsupported)
-	} else {
-		err = a.Addresses.AddOrRenew(ctx, x.address, life, func() bool { return a.Has(x.address.Addr()) })
+	isRound := !now.Before(a.renewAt)
+	if isRound {
+		a.renewAt = now.Add(life / 3)
+	}
+	var due []*addressedExport
+	rejected := make(map[netip.Prefix]bool)
+	for _, d := range a.listDue(isRound) {
+		if d.isRenewed = a.Guard.Check(d.replica, d.epoch) == nil; d.isRenewed {
+			due = append(due, d)
+		} else {
+			rejected[d.address] = true
+		}
+	}
+	if len(rejected) > 0 {
+		a.Addresses.allowExpiry(func(address netip.Prefix) bool { return rejected[address] })
+	}
+	if len(due) > 0 {
+		a.renew(ctx, due, now.Add(life))
+	}
+}
+
+func (a *AddressedExporter) listDue(isRound bool) (due []*addressedExport) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	for _, x := range a.exports {
+		if isRound || !x.isRenewed {
+			due = append(due, x)
+		}
+	}
+	return due
+}
+
+func (a *AddressedExporter) renew(ctx context.Context, due []*addressedExport, until time.Time) {
+	var failures map[netip.Prefix]error
+	if a.Unsupported == nil {
+		failures = a.Addresses.renew(ctx, until, func() map[netip.Prefix]bool {
+			wanted := make(map[netip.Prefix]bool, len(due))
+			for _, x := range due {
+				if a.Has(x.address.Addr()) {
+					wanted[x.address] = true
+				}
+			}
+			return wanted
+		})
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if err != nil && x.err == nil && ctx.Err() == nil {
-		a.Logger.Warn("cannot add or renew a service address", "address", x.address, "error", err)
+	for _, x := range due {
+		err := failures[x.address]
+		if a.Unsupported != nil {
+			err = fmt.Errorf("service address %s: %w", x.address, a.Unsupported)
+		}
+		if err != nil && x.err == nil && ctx.Err() == nil {
+			a.Logger.Warn("cannot add or renew a service address", "address", x.address, "error", err)
+		}
+		x.err = err
 	}
-	x.err = err
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 // CheckServer returns why clients could not use the exporter's server now: another program has its
@@ -78,18 +79,18 @@ func (a *Addresses) CheckLinks(ctx context.Context, addresses []netip.Prefix) ([
 	return problems, nil
 }
 
-func (a *Addresses) checkLink(links []link, address netip.Prefix) error {
+func (a *Addresses) checkLink(links []rawnet.Link, address netip.Prefix) error {
 	p, _, err := a.place(links, address)
 	if err != nil {
 		return err
 	}
 	name := p.iface
-	switch i := slices.IndexFunc(links, func(l link) bool { return l.Name == name }); {
+	switch i := slices.IndexFunc(links, func(l rawnet.Link) bool { return l.Name == name }); {
 	case i < 0:
 		return fmt.Errorf("interface %s does not exist", name)
-	case !slices.Contains(links[i].Flags, "UP"):
+	case !links[i].IsUp:
 		return fmt.Errorf("interface %s is down", name)
-	case slices.Contains(links[i].Flags, "NO-CARRIER"):
+	case !links[i].HasCarrier:
 		return fmt.Errorf("interface %s has no link", name)
 	}
 	return nil

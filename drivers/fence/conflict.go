@@ -19,10 +19,18 @@ const (
 	withheldText = ", so it is not added"
 	// reportRetention covers a promotion, during which the previous node withdraws its report.
 	reportRetention = time.Minute
+	// inspectTimeout lets the probes of a thousand new addresses wait for the rate of ARP packets.
+	inspectTimeout = 5 * time.Minute
 )
 
 // IsWithheld reports whether the message of an error of Inspect says that the address is withheld.
 func IsWithheld(message string) bool { return strings.Contains(message, withheldText) }
+
+// IsWithholding reports whether this node does not add an address, because another machine has it.
+func (a *Addresses) IsWithholding(address netip.Addr) bool {
+	_, isWithheld := a.withheld.Load(address)
+	return isWithheld
+}
 
 // RememberWithheld records which addresses are withheld in the cluster, so that this node probes them
 // if it takes over. Call it every few seconds.
@@ -47,25 +55,34 @@ func (a *Addresses) wasWithheld(address netip.Addr) bool {
 }
 
 // probeIfNew withholds an export's address if another machine has it. It probes only an address that no
-// other node can have had: a failover must not wait, and the previous node may still respond.
-func (a *Addresses) probeIfNew(ctx context.Context, spec drivers.ExportSpec) {
+// node can have had: a failover or restart must not wait, and the previous node may still respond. It
+// returns an error if ctx ends while the probe waits for its turn.
+func (a *Addresses) probeIfNew(ctx context.Context, spec drivers.ExportSpec) error {
 	if a == nil || a.FindOwner == nil {
-		return
+		return nil
 	}
 	now := exportedAddress{spec.Address.Addr(), spec.Epoch}
-	stored, _ := a.exported.Swap(spec.ID, now)
-	before, _ := stored.(exportedAddress)
+	stored, _ := a.exported.Load(spec.ID)
+	if before, _ := stored.(exportedAddress); a.needsProbe(before, now) {
+		// After any other error the address is used, and Inspect reports why it cannot probe.
+		switch _, err := a.Inspect(ctx, spec.Address); {
+		case errors.Is(err, cairn.ErrInUse):
+			a.withheld.Store(now.address, nil)
+			a.Logger.Warn("service address is not added", "address", now.address, "error", err)
+		case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
+			return fmt.Errorf("service address %s: %w", now.address, err)
+		}
+	}
+	a.exported.Store(spec.ID, now)
+	return nil
+}
+
+func (a *Addresses) needsProbe(before, now exportedAddress) bool {
 	if !now.address.IsValid() || before.address == now.address {
-		return
+		return false
 	}
-	if now.epoch > 1 && before.epoch != now.epoch && !a.wasWithheld(now.address) {
-		return
-	}
-	// After any other error the address is used, and Inspect reports why it cannot probe.
-	if _, err := a.Inspect(ctx, spec.Address); errors.Is(err, cairn.ErrInUse) {
-		a.withheld.Store(now.address, nil)
-		a.Logger.Warn("service address is not added", "address", now.address, "error", err)
-	}
+	wasUsed := before.epoch != now.epoch && (now.epoch > 1 || a.WasPublished != nil && a.WasPublished(now.address))
+	return !wasUsed || a.wasWithheld(now.address)
 }
 
 type exportedAddress struct {
@@ -86,7 +103,7 @@ func (a *Addresses) Exported() (all []netip.Addr) {
 // Inspect returns cairn.ErrInUse if another machine has a service address, and otherwise stops
 // withholding it. own is this node's address in the same network, if it has one. FindOwner must be set.
 func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own netip.Addr, err error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	links, err := a.listLinks(ctx)
 	if err != nil {
@@ -102,7 +119,7 @@ func (a *Addresses) Inspect(ctx context.Context, address netip.Prefix) (own neti
 		return own, fmt.Errorf("probe on %s: %w", p.iface, err)
 	case owner != nil:
 		consequence := ""
-		if _, isWithheld := a.withheld.Load(address.Addr()); isWithheld {
+		if a.IsWithholding(address.Addr()) {
 			consequence = withheldText
 		}
 		return own, fmt.Errorf("belongs to another machine, whose MAC address is %s%s: %w", owner, consequence, cairn.ErrInUse)

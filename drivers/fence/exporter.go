@@ -32,7 +32,9 @@ func (k *FencedExporter) Export(ctx context.Context, spec drivers.ExportSpec) ([
 	}
 	locations, err := k.config.Exporter.Export(ctx, spec)
 	if err == nil {
-		k.config.Addresses.probeIfNew(ctx, spec)
+		err = k.config.Addresses.probeIfNew(ctx, spec)
+	}
+	if err == nil {
 		k.setServiceAddress(ctx, spec.ID, spec.Address)
 	}
 	return locations, err

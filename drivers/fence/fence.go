@@ -7,8 +7,8 @@
 // interface address with a lifetime. A FencedExporter renews both while the node has a lease, and
 // wraps the exporter so that no export that needs the gate is served without it.
 //
-// The package depends only on the driver contract and the tools nft and ip. The caller supplies the
-// lease and decides which replica is active.
+// The package depends only on the driver contract, the tool nft and netlink. The caller supplies
+// the lease and decides which replica is active.
 package fence
 
 import (

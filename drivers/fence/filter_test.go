@@ -31,7 +31,10 @@ func (f *fakeNetfilter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 	if err := ctx.Err(); err != nil {
 		return tool.Result{}, err
 	}
-	f.before(string(c.Stdin) + strings.Join(c.Args, " "))
+	f.mu.Lock()
+	pause := f.before
+	f.mu.Unlock()
+	pause(string(c.Stdin) + strings.Join(c.Args, " "))
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
@@ -48,6 +51,12 @@ func (f *fakeNetfilter) Run(ctx context.Context, c tool.Cmd) (tool.Result, error
 		return tool.Result{}, err
 	}
 	return tool.Result{}, nil
+}
+
+func (f *fakeNetfilter) setBefore(before func(script string)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.before = before
 }
 
 func cloneTables(tables map[string]map[string]map[string]time.Time) map[string]map[string]map[string]time.Time {

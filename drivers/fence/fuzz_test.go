@@ -38,11 +38,12 @@ func FuzzAddresses(f *testing.F) {
 	address := netip.MustParsePrefix("10.0.0.9/24")
 	f.Fuzz(func(t *testing.T, out []byte) {
 		a := &Addresses{Runner: fixedOutputRunner(out)}
-		chosen, err := a.assignmentOf(t.Context(), address)
+		placed, _ := a.placeAll(t.Context(), []netip.Prefix{address})
 		links, listErr := a.listLinks(t.Context())
-		if err != nil {
+		if len(placed) == 0 {
 			return
 		}
+		chosen := placed[0]
 		for _, l := range links {
 			if l.Name == chosen.iface {
 				return

@@ -147,7 +147,7 @@ func exerciseToolCommands(t *testing.T, run tool.Runner) {
 	check("foreign address", a.AddOrRenew(ctx, netip.MustParsePrefix("10.0.0.1/24"), time.Second, yes), cairn.ErrExists)
 	check("no interface", a.AddOrRenew(ctx, netip.MustParsePrefix("10.9.0.9/24"), time.Second, yes), cairn.ErrPrecondition)
 	check("foreign address is not dropped", a.Drop(ctx, netip.MustParsePrefix("10.0.0.1/24")), nil)
-	if announced != 4 {
+	if announced != 2 {
 		t.Errorf("announced %d times", announced)
 	}
 	b := &Addresses{Runner: run, Interface: "nope", Logger: a.Logger}

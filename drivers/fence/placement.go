@@ -2,12 +2,15 @@ package fence
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 // placementInterval is how often renewals check the placement of the addresses.
@@ -16,24 +19,33 @@ const placementInterval = time.Second
 // placement is how a service address is configured on this machine.
 type placement struct {
 	iface string
+	index int // of the interface; 0 if it does not exist
 	// prefix is never longer than that of the node's own address, whose route it would override.
 	prefix netip.Prefix
 	// hasOwnSubnet is set if an address of the node has the same subnet, and so provides the route.
 	hasOwnSubnet bool
 }
 
+type placedAddress struct {
+	address netip.Prefix
+	placement
+}
+
 // place chooses the placement of an address. own is the node's address beside it, if it has one.
-func (a *Addresses) place(links []link, address netip.Prefix) (p placement, own netip.Addr, err error) {
+func (a *Addresses) place(links []rawnet.Link, address netip.Prefix) (p placement, own netip.Addr, err error) {
 	p = placement{iface: a.Interface, prefix: address}
 	for _, link := range links {
-		for _, info := range link.Addresses {
+		if link.Name == p.iface {
+			p.index = link.Index
+		}
+		for _, found := range link.Addresses {
 			switch {
-			case info.isService():
-			case info.Local == address.Addr():
+			case isService(found):
+			case found.Prefix.Addr() == address.Addr():
 				return placement{}, own, fmt.Errorf("is configured on %s, and not by Cairn: %w", link.Name, cairn.ErrExists)
-			case !p.hasOwnSubnet && (p.iface == "" || p.iface == link.Name) && info.prefix().Contains(address.Addr()):
-				bits := min(info.Length, address.Bits())
-				p, own = placement{link.Name, netip.PrefixFrom(address.Addr(), bits), bits == info.Length}, info.Local
+			case !p.hasOwnSubnet && (p.iface == "" || p.iface == link.Name) && found.Prefix.Contains(address.Addr()):
+				bits := min(found.Prefix.Bits(), address.Bits())
+				p, own = placement{link.Name, link.Index, netip.PrefixFrom(address.Addr(), bits), bits == found.Prefix.Bits()}, found.Prefix.Addr()
 			}
 		}
 	}
@@ -43,60 +55,106 @@ func (a *Addresses) place(links []link, address netip.Prefix) (p placement, own 
 	return p, own, err
 }
 
-// assignmentOf returns the assignment of an address, or prepares a new one. a.mu is held.
-func (a *Addresses) assignmentOf(ctx context.Context, address netip.Prefix) (*assignment, error) {
-	if h := a.assigned[address]; h != nil && time.Since(a.placedAt) < placementInterval {
-		return h, nil
+// withoutServices returns the interfaces with only the node's own addresses, so that placing an
+// address does not take longer with each service address.
+func withoutServices(links []rawnet.Link) []rawnet.Link {
+	links = slices.Clone(links)
+	for i := range links {
+		links[i].Addresses = slices.DeleteFunc(slices.Clone(links[i].Addresses), isService)
 	}
-	links, err := a.listLinks(ctx)
-	if err != nil {
+	return links
+}
+
+// placeAll returns the placements of the addresses, and why the others have none. a.mu is held.
+func (a *Addresses) placeAll(ctx context.Context, addresses []netip.Prefix) ([]placedAddress, map[netip.Prefix]error) {
+	var own []rawnet.Link
+	var listErr error
+	if time.Since(a.placedAt) >= placementInterval || slices.ContainsFunc(addresses, func(p netip.Prefix) bool { return a.assigned[p] == nil }) {
+		own, listErr = a.checkPlacements(ctx)
+	}
+	placed, failures := make([]placedAddress, 0, len(addresses)), make(map[netip.Prefix]error)
+	isProtected := make(map[string]bool)
+	for _, address := range addresses {
+		h := a.assigned[address]
+		if listErr != nil {
+			failures[address] = listErr
+			continue
+		} else if h != nil {
+			placed = append(placed, placedAddress{address, h.placement})
+			continue
+		}
+		p, _, err := a.place(own, address)
+		if err == nil {
+			err = a.protect(p, isProtected)
+		}
+		if err != nil {
+			failures[address] = err
+		} else {
+			placed = append(placed, placedAddress{address, p})
+		}
+	}
+	return placed, failures
+}
+
+// protect calls Protect for the interface of an IPv4 address, unless isProtected has it.
+func (a *Addresses) protect(p placement, isProtected map[string]bool) error {
+	if a.Protect == nil || !p.prefix.Addr().Is4() || isProtected[p.iface] {
+		return nil
+	}
+	err := a.Protect(p.iface)
+	isProtected[p.iface] = err == nil
+	return err
+}
+
+// checkPlacements forgets the addresses that are missing or misplaced, so that their next renewal adds
+// and announces them again. It returns the node's own addresses. a.mu is held.
+func (a *Addresses) checkPlacements(ctx context.Context) ([]rawnet.Link, error) {
+	links, err := a.table().list(ctx)
+	if errors.Is(err, rawnet.ErrInterrupted) { // The next renewal checks instead.
+		return withoutServices(links), nil
+	} else if err != nil {
 		return nil, err
 	}
 	a.placedAt = time.Now()
-	if err := a.removeMisplaced(ctx, links); err != nil || a.assigned[address] != nil {
-		return a.assigned[address], err
-	}
-	p, _, err := a.place(links, address)
-	if err == nil {
-		err = a.protect(p)
-	}
-	return &assignment{placement: p, announcementsLeft: announcements}, err
-}
-
-func (a *Addresses) protect(p placement) error {
-	if a.Protect == nil || !p.prefix.Addr().Is4() {
-		return nil
-	}
-	return a.Protect(p.iface)
+	own := withoutServices(links)
+	return own, a.removeMisplaced(ctx, links, own)
 }
 
 // removeMisplaced removes the addresses whose interface has changed, as in a restart of the network.
-// Their next renewal adds them again. a.mu is held.
-func (a *Addresses) removeMisplaced(ctx context.Context, links []link) error {
+func (a *Addresses) removeMisplaced(ctx context.Context, links, ownLinks []rawnet.Link) error {
+	type slot struct {
+		iface   string
+		address netip.Addr
+	}
+	order := make(map[slot]int, len(a.assigned))
+	for _, link := range links {
+		for i, found := range link.Addresses {
+			order[slot{link.Name, found.Prefix.Addr()}] = i
+		}
+	}
+	misplaced, isProtected := make(map[netip.Addr]bool), make(map[string]bool)
 	for address, h := range a.assigned {
-		p, own, err := a.place(links, address)
-		if err == nil && p == h.placement && !p.precedes(links, own) {
+		position, isPresent := order[slot{h.iface, address.Addr()}]
+		p, own, err := a.place(ownLinks, address)
+		// The first address of an IPv4 subnet is the source of outgoing connections.
+		precedesOwn := p.hasOwnSubnet && own.Is4() && position < order[slot{p.iface, own}]
+		if isPresent && err == nil && p == h.placement && !precedesOwn {
 			continue
 		}
 		// An interface that was created again has lost the setting.
-		if slices.ContainsFunc(links, func(l link) bool { return l.Name == h.iface }) {
-			if err := a.protect(h.placement); err != nil {
+		if slices.ContainsFunc(links, func(l rawnet.Link) bool { return l.Name == h.iface }) {
+			if err := a.protect(h.placement, isProtected); err != nil {
 				return err
 			}
 		}
-		if err := a.remove(ctx, links, address); err != nil {
-			return err
+		if !isPresent && !h.mayExpire {
+			a.recordLapse(address)
 		}
-		delete(a.assigned, address)
+		misplaced[address.Addr()] = true
 	}
+	if err := a.remove(ctx, links, misplaced); err != nil {
+		return err
+	}
+	maps.DeleteFunc(a.assigned, func(address netip.Prefix, _ *assignment) bool { return misplaced[address.Addr()] })
 	return nil
-}
-
-// precedes reports whether the address comes before the node's own in an IPv4 subnet. The first one is
-// the source of outgoing connections.
-func (p placement) precedes(links []link, own netip.Addr) bool {
-	return p.hasOwnSubnet && own.Is4() && slices.ContainsFunc(links, func(l link) bool {
-		first := slices.IndexFunc(l.Addresses, func(c addrInfo) bool { return c.Local == own || c.prefix() == p.prefix })
-		return first >= 0 && l.Addresses[first].Local != own
-	})
 }

@@ -44,7 +44,7 @@ func TestFenceHelperProcess(t *testing.T) {
 	server := &fakeServer{}
 	k, err := NewFencedExporter(t.Context(), Config{
 		Exporter: server, Guard: server, Gate: &Gate{Runner: tool.NewMachine(), Table: "cairn_nfs", Port: 2049},
-		Addresses: &Addresses{Runner: tool.NewMachine(), Announce: Announce, Logger: logger},
+		Addresses: &Addresses{Announce: Announce, Logger: logger},
 		Lease:     func() time.Duration { return holder.Left(lease.Boottime()) }, Settle: func(context.Context) error { return nil }, Logger: logger,
 	})
 	for err == nil {

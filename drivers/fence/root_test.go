@@ -402,7 +402,7 @@ func TestRootGateExpiresWithoutRenewal(t *testing.T) {
 // A new address must be announced, so that neighbors with a stale cache entry find this node.
 func TestRootAnnounceUpdatesNeighborCache(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
-		a := &Addresses{Runner: tool.NewMachine(), Announce: Announce, Logger: slog.New(slog.DiscardHandler)}
+		a := &Addresses{Announce: Announce, Logger: slog.New(slog.DiscardHandler)}
 		card, err := net.InterfaceByName("eth0")
 		if err != nil {
 			t.Fatal(err)

@@ -13,14 +13,13 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 func newMachineAddresses(iface string) *Addresses {
 	return &Addresses{
-		Runner: tool.NewMachine(), Interface: iface, Logger: slog.New(slog.DiscardHandler),
-		Announce: Announce, Protect: rawnet.PromoteSecondaries, FindOwner: rawnet.FindOwner,
+		Interface: iface, Logger: slog.New(slog.DiscardHandler),
+		Announce: Announce, Protect: rawnet.PromoteSecondaries, FindOwner: new(rawnet.Neighbors).FindOwner,
 	}
 }
 
@@ -98,14 +97,19 @@ func TestRootAddressOfAnotherMachineIsWithheld(t *testing.T) {
 			address := netip.MustParsePrefix(text)
 			a, spec := newMachineAddresses(""), drivers.ExportSpec{Address: address, Epoch: 1}
 			n.waitFor("a conflict", func() bool { _, err := a.Inspect(t.Context(), address); return errors.Is(err, cairn.ErrInUse) })
-			a.probeIfNew(t.Context(), spec)
+			n.must(a.probeIfNew(t.Context(), spec))
 			if n.must(n.renew(a, address)); n.hasAddress(address.Addr()) {
 				t.Errorf("%s was taken from the other machine", text)
 			}
 			next := newMachineAddresses("")
-			next.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 2})
+			n.must(next.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 2}))
 			if _, isWithheld := next.withheld.Load(address.Addr()); isWithheld {
 				t.Errorf("a failover of %s waits for the previous node", text)
+			}
+			restarted := newMachineAddresses("")
+			restarted.WasPublished = func(netip.Addr) bool { return true }
+			if n.must(restarted.probeIfNew(t.Context(), spec)); restarted.IsWithholding(address.Addr()) {
+				t.Errorf("a restart waits for a probe of %s", text)
 			}
 			_, conflict := a.Inspect(t.Context(), address)
 			if message := cairn.FaultOf(conflict).Message; !IsWithheld(message) {
@@ -115,7 +119,7 @@ func TestRootAddressOfAnotherMachineIsWithheld(t *testing.T) {
 			standby.ListWithheld = func() []netip.Addr { return reports }
 			standby.RememberWithheld()
 			reports = nil
-			standby.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 2})
+			n.must(standby.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 2}))
 			if n.must(n.renew(standby, address)); n.hasAddress(address.Addr()) {
 				t.Errorf("a promotion has taken %s from the other machine", text)
 			}
@@ -133,8 +137,11 @@ func TestRootARPProxyWithholdsNoAddress(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.runInClientNamespace("ip", "route", "add", "local", "10.0.0.0/24", "dev", "lo")
 		a, address := newMachineAddresses(""), netip.MustParsePrefix("10.0.0.9/24")
-		n.waitFor("the proxy", func() bool { owner, _ := rawnet.FindOwner(t.Context(), "eth0", address.Addr()); return owner != nil })
-		a.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 1})
+		n.waitFor("the proxy", func() bool {
+			owner, _ := new(rawnet.Neighbors).FindOwner(t.Context(), "eth0", address.Addr())
+			return owner != nil
+		})
+		n.must(a.probeIfNew(t.Context(), drivers.ExportSpec{Address: address, Epoch: 1}))
 		if n.must(n.renew(a, address)); !n.hasAddress(address.Addr()) {
 			t.Error("the address is withheld")
 		}

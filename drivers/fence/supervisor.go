@@ -134,13 +134,22 @@ func (k *FencedExporter) reconcileFilterAndAddresses(ctx context.Context) {
 		k.recheckFencingSupport(ctx)
 		return
 	}
-	if timeout := k.reconcileGate(ctx); timeout > 0 {
-		for address := range k.desiredAddresses() {
-			if err := k.config.Addresses.AddOrRenew(ctx, address, timeout, func() bool { return k.desiredAddresses()[address] }); err != nil {
-				k.config.Logger.Warn("cannot add or renew a service address", "address", address, "error", err)
-			}
+	addresses := k.config.Addresses
+	if k.config.Lease() <= 0 && addresses != nil {
+		addresses.allowExpiry(anyAddress)
+	}
+	timeout := k.reconcileGate(ctx)
+	if addresses == nil {
+		return
+	}
+	if timeout > 0 {
+		failures := addresses.renew(ctx, time.Now().Add(timeout), k.desiredAddresses)
+		for address, err := range failures {
+			k.config.Logger.Warn("cannot add or renew a service address", "address", address, "error", err, "addresses", len(failures))
+			break // The others mostly have the same cause.
 		}
 	}
+	addresses.announceDue()
 }
 
 // recheckFencingSupport periodically checks whether this machine can create the packet filter gate.
@@ -226,10 +235,8 @@ func (k *FencedExporter) closeGate(ctx context.Context) error {
 	}
 	k.state = closed
 	k.config.Logger.Warn("gate is closed: this node holds no lease", "exports", k.countFencedExports())
-	for address := range k.desiredAddresses() {
-		if err := k.config.Addresses.Drop(ctx, address); err != nil {
-			k.config.Logger.Warn("service address could not be removed; it expires within seconds", "address", address, "error", err)
-		}
+	if err := k.config.Addresses.dropAll(ctx, k.desiredAddresses()); err != nil {
+		k.config.Logger.Warn("service addresses could not be removed; they expire within seconds", "error", err)
 	}
 	return nil
 }

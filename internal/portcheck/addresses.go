@@ -9,17 +9,12 @@ import (
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/cairn-storage/cairn"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
-const (
-	// passedInterval is the pause after an address has passed, because each check sends broadcasts.
-	passedInterval   = 30 * time.Second
-	maxAddressChecks = 8
-)
+// passedInterval is the pause after an address has passed, because each check sends broadcasts.
+const passedInterval = 30 * time.Second
 
 // ServiceAddress is the address of a share that this node serves.
 type ServiceAddress struct {
@@ -29,7 +24,8 @@ type ServiceAddress struct {
 	Port     uint16
 }
 
-func (a ServiceAddress) loopID() cairn.LoopID {
+// LoopID returns the loop under which the checks of the address are recorded.
+func (a ServiceAddress) LoopID() cairn.LoopID {
 	return cairn.LoopID{Loop: cairn.LoopAddress, Instance: string(a.Share)}
 }
 
@@ -39,50 +35,64 @@ type AddressChecker struct {
 	List  func() []ServiceAddress
 	// Inspect is like fence.Addresses.Inspect.
 	Inspect func(context.Context, ServiceAddress) (own netip.Addr, err error)
+	// IsSuspect reports whether an address is withheld, or the cluster lists it as failing.
+	IsSuspect func(ServiceAddress) bool
 	// HasClient reports whether another machine is connected to an address.
 	HasClient func(netip.Addr) (bool, error)
 }
 
-// Run checks the addresses until ctx is cancelled.
+// addressCheck is the last check of an address.
+type addressCheck struct {
+	at        time.Time // zero before the first
+	hasFailed bool
+}
+
+// Run checks the addresses until ctx is cancelled. A check also makes the kernels of this node and of
+// its peers send ARP packets, which switches limit. So each interval has one routine check and one of
+// a suspect address, however many addresses the node has.
 func (c *AddressChecker) Run(ctx context.Context) {
-	for passedAt := make(map[ServiceAddress]*time.Time); ; {
+	for checks := make(map[ServiceAddress]addressCheck); ; {
 		select {
 		case <-time.After(c.Ports.scale(interval)):
 		case <-ctx.Done():
 			return
 		}
-		addresses := c.List()
-		for a := range passedAt {
-			if !slices.Contains(addresses, a) {
-				c.Ports.Record(a.loopID(), nil)
-				delete(passedAt, a)
+		var routine, suspect []ServiceAddress
+		old := checks
+		checks = make(map[ServiceAddress]addressCheck, len(old))
+		for _, a := range c.List() {
+			last := old[a]
+			if checks[a] = last; last.hasFailed || c.IsSuspect(a) {
+				suspect = append(suspect, a)
+			} else if time.Since(last.at) >= passedInterval {
+				routine = append(routine, a)
 			}
 		}
-		var checks errgroup.Group
-		checks.SetLimit(maxAddressChecks)
-		for _, a := range addresses {
-			if passedAt[a] == nil {
-				passedAt[a] = new(time.Time)
-			}
-			if at := passedAt[a]; time.Since(*at) >= passedInterval {
-				checks.Go(func() error { c.checkAndRecord(ctx, a, at); return nil })
+		for a := range old {
+			if _, isListed := checks[a]; !isListed {
+				c.Ports.Record(a.LoopID(), nil)
 			}
 		}
-		_ = checks.Wait() // Each has recorded its result.
+		for _, due := range [][]ServiceAddress{suspect, routine} {
+			if len(due) > 0 {
+				a := slices.MinFunc(due, func(x, y ServiceAddress) int { return checks[x].at.Compare(checks[y].at) })
+				err := c.check(ctx, a)
+				checks[a] = addressCheck{time.Now(), err != nil}
+				c.Ports.Record(a.LoopID(), err)
+			}
+		}
 	}
 }
 
-func (c *AddressChecker) checkAndRecord(ctx context.Context, a ServiceAddress, passedAt *time.Time) {
+func (c *AddressChecker) check(ctx context.Context, a ServiceAddress) error {
 	own, err := c.Inspect(ctx, a)
 	if err == nil && own.IsValid() {
 		err = c.checkNotFiltered(ctx, a, own)
 	}
 	if err != nil {
-		err = fmt.Errorf("service address %s: %s", a.Prefix.Addr(), cairn.FaultOf(err).Message)
-	} else {
-		*passedAt = time.Now()
+		return fmt.Errorf("service address %s: %s", a.Prefix.Addr(), cairn.FaultOf(err).Message)
 	}
-	c.Ports.Record(a.loopID(), err)
+	return nil
 }
 
 // checkNotFiltered returns an error if peers miss the address and no client is known to use it. That

@@ -1,5 +1,5 @@
-// Package rawnet inspects the kernel's TCP sockets, and sends the packets with which an address moves
-// between machines. Each function acts in the network namespace of the calling thread.
+// Package rawnet manages the kernel's addresses and TCP sockets, and sends the packets with which an
+// address moves between machines. Each function acts in the network namespace of the calling thread.
 package rawnet
 
 import (
@@ -118,13 +118,21 @@ func (r diagRequest) send(kind netlink.HeaderType, flags netlink.HeaderFlags) ([
 }
 
 func execute(family int, kind netlink.HeaderType, flags netlink.HeaderFlags, data []byte) ([]netlink.Message, error) {
-	conn, err := netlink.Dial(family, nil)
+	conn, err := dial(family)
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(netlinkTimeout)); err != nil {
+	return conn.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request | flags}, Data: data})
+}
+
+func dial(family int) (*netlink.Conn, error) {
+	conn, err := netlink.Dial(family, nil)
+	if err != nil {
 		return nil, err
 	}
-	return conn.Execute(netlink.Message{Header: netlink.Header{Type: kind, Flags: netlink.Request | flags}, Data: data})
+	if err := conn.SetDeadline(time.Now().Add(netlinkTimeout)); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return conn, nil
 }

@@ -24,6 +24,7 @@ func Tickle(local, remote netip.AddrPort) error {
 	if err != nil {
 		return fmt.Errorf("raw socket: %w", err)
 	}
+	trackErr := trackAsClosed(local, remote) // A tickle without it is better than none.
 	if err = unix.Bind(socket, from); err == nil {
 		err = unix.Sendto(socket, newSegment(local, remote, flagACK), unix.MSG_DONTWAIT, to)
 	}
@@ -34,7 +35,7 @@ func Tickle(local, remote netip.AddrPort) error {
 	// It passes any SYN-ACK of an established connection, which gets the same response (RFC 5961, 4.2).
 	// This machine's firewall may reject that packet, and the ACK has then still been sent.
 	_ = unix.Sendto(socket, newSegment(local, remote, flagSYN|flagACK), unix.MSG_DONTWAIT, to)
-	return unix.Close(socket)
+	return errors.Join(trackErr, unix.Close(socket))
 }
 
 func newSegment(local, remote netip.AddrPort, flags byte) []byte {

@@ -4,23 +4,53 @@ import (
 	"context"
 	"log/slog"
 	"net/netip"
+	"net/url"
 	"slices"
+	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers/fence"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/portcheck"
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
-func newServiceAddresses(runner tool.Runner, device string, member *cluster.Node, logger *slog.Logger) *fence.Addresses {
+// lapseRetention is how long the lapse of an address counts as a failure. It exceeds the time for
+// which a loop may fail unreported.
+const lapseRetention = 40 * time.Second
+
+func (n *Node) newServiceAddresses(device string, logger *slog.Logger) *fence.Addresses {
 	return &fence.Addresses{
-		Runner: runner, Interface: device, Logger: logger,
-		Announce: fence.Announce, Protect: rawnet.PromoteSecondaries, FindOwner: rawnet.FindOwner,
-		ListWithheld: func() []netip.Addr { return listWithheldAddresses(member.View()) },
+		Interface: device, Logger: logger, Protect: rawnet.PromoteSecondaries,
+		Announce: n.neighbors.Announce, MayAnnounce: n.neighbors.MayAnnounce, FindOwner: n.neighbors.FindOwner,
+		HasWaitingClients: func(address netip.Addr) bool { return n.connections.HasWaitingClients(address) },
+		WasPublished:      func(address netip.Addr) bool { return isPublished(n.member.View(), address) },
+		ListWithheld:      func() []netip.Addr { return listWithheldAddresses(n.member.View()) },
 	}
+}
+
+func (n *Node) checkLapses(addresses *fence.Addresses) error {
+	return addresses.CheckLapses(lapseRetention * time.Duration(max(1, n.member.Identity().Patience)))
+}
+
+// isPublished reports whether a service address is the host of a location of its share.
+func isPublished(v *fsm.View, address netip.Addr) bool {
+	share := v.ShareAt(address)
+	if share == nil {
+		return false
+	}
+	active := v.Replica(share.Active)
+	return active != nil && slices.ContainsFunc(active.Have.Locations, func(l cairn.ExportLocation) bool { return hasHost(l.URL, address) })
+}
+
+// hasHost reports whether a URL, or an NFS location such as 10.0.0.9:/docs, has the host.
+func hasHost(location string, host netip.Addr) bool {
+	if !strings.Contains(location, "://") {
+		location = "//" + location
+	}
+	parsed, err := url.Parse(location)
+	return err == nil && parsed.Hostname() == host.String()
 }
 
 func listWithheldAddresses(v *fsm.View) (all []netip.Addr) {
@@ -55,11 +85,16 @@ func (n *Node) newAddressChecker() *portcheck.AddressChecker {
 			}
 			return netip.Addr{}, nil // The protocol has just been disabled.
 		},
+		IsSuspect: func(a portcheck.ServiceAddress) bool {
+			addresses := n.served().addresses(a.Protocol)
+			return addresses != nil && addresses.IsWithholding(a.Prefix.Addr()) ||
+				n.member.View().LoopFailure(n.member.Identity().Node, a.LoopID()) != nil
+		},
 	}
 }
 
 // listServiceAddresses returns the addresses of this node's exports, and records those that other nodes
-// withhold.
+// withhold. It omits those that peers would miss because they are not yet announced.
 func (n *Node) listServiceAddresses() (all []portcheck.ServiceAddress) {
 	v, served := n.member.View(), n.served()
 	for protocol, port := range served.config.clientPorts() {
@@ -69,8 +104,12 @@ func (n *Node) listServiceAddresses() (all []portcheck.ServiceAddress) {
 		}
 		addresses.RememberWithheld()
 		for _, address := range addresses.Exported() {
-			if share := v.ShareAt(address); share != nil {
-				all = append(all, portcheck.ServiceAddress{Share: share.ID, Protocol: protocol, Prefix: v.ServiceAddress(share.ID), Port: port})
+			share := v.ShareAt(address)
+			if share == nil {
+				continue
+			}
+			if prefix := v.ServiceAddress(share.ID); !addresses.AwaitsAnnouncement(prefix) {
+				all = append(all, portcheck.ServiceAddress{Share: share.ID, Protocol: protocol, Prefix: prefix, Port: port})
 			}
 		}
 	}

@@ -12,7 +12,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/ganesha"
@@ -150,7 +149,7 @@ func (c *Config) newGate(protocol cairn.Protocol, port uint16) *fence.Gate {
 // newFencedNFSExporter wraps an NFS exporter with a packet filter that blocks clients when the
 // node's lease expires. The filter is needed because the NFS server keeps running if this process
 // stops.
-func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter, guard drivers.Guard, member *cluster.Node, logger *slog.Logger) (*fence.FencedExporter, error) {
+func (n *Node) newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.Exporter) (*fence.FencedExporter, error) {
 	gate := config.newGate(cairn.ProtocolNFS, config.NFS.port())
 	if config.NFS.Server == NFSKernel {
 		gate.Ports = fence.KernelPorts
@@ -159,16 +158,16 @@ func newFencedNFSExporter(ctx context.Context, config Config, exporter drivers.E
 	if own, ok := exporter.(*dedicated.Exporter); ok {
 		checkListener = func() error { return fence.CheckPortOwner(gate.Port, own.PID) }
 	}
-	keeper, err := newFencedExporter(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: checkListener, Guard: guard, Gate: gate, Logger: logger}, config.NFS.Interface, member)
+	keeper, err := n.newFencedExporter(ctx, fence.Config{Protocol: cairn.ProtocolNFS, Exporter: exporter, Foreign: checkListener, Guard: n.guard, Gate: gate, Logger: n.logger}, config.NFS.Interface)
 	return keeper, prefixError("nfs", err)
 }
 
 // newFencedExporter creates an exporter that blocks clients when the node's lease expires. It first
 // fills in the fields of c that are the same for all protocols.
-func newFencedExporter(ctx context.Context, c fence.Config, device string, member *cluster.Node) (*fence.FencedExporter, error) {
-	c.Addresses = newServiceAddresses(c.Gate.Runner, device, member, c.Logger)
-	c.Lease = member.LeaseLeft
-	c.Settle = func(ctx context.Context) error { _, err := member.ReadView(ctx); return err }
+func (n *Node) newFencedExporter(ctx context.Context, c fence.Config, device string) (*fence.FencedExporter, error) {
+	c.Addresses = n.newServiceAddresses(device, c.Logger)
+	c.Lease = n.member.LeaseLeft
+	c.Settle = func(ctx context.Context) error { _, err := n.member.ReadView(ctx); return err }
 	return fence.NewFencedExporter(ctx, c)
 }
 

@@ -203,11 +203,11 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: n.localDevices.track(devices.Connect),
 		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
 	})
-	gate, err := newFencedExporter(ctx, fence.Config{
+	gate, err := n.newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,
 		Foreign: checkListener,
 		Gate:    config.newGate(cairn.ProtocolISCSI, listen[0].Port()),
-	}, c.Interface, n.member)
+	}, c.Interface)
 	if err != nil {
 		return nil, errors.Join(err, exporter.Close())
 	}

@@ -19,7 +19,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers/fence"
 	"github.com/cairn-storage/cairn/drivers/nbd"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
-	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/fsm"
 )
 
@@ -55,7 +54,7 @@ func (c *NBDConfig) footprint(config Config) footprint {
 }
 
 func (*NBDConfig) open(_ context.Context, n *Node, config Config) (*protocolServer, error) {
-	volumes, err := openNBD(config, n.member, &n.credentials, n.guard, admission.NewRateLimitedLogger(n.logger, "nbd"))
+	volumes, err := n.openNBD(config, admission.NewRateLimitedLogger(n.logger, "nbd"))
 	return &protocolServer{protocol: cairn.ProtocolNBD, exporter: volumes, volumes: volumes}, err
 }
 
@@ -103,7 +102,8 @@ func (s *volumeServer) Close() error {
 
 // openNBD binds the NBD port and creates the exporter. It presents the same certificate as the HTTP
 // port.
-func openNBD(config Config, member *cluster.Node, certs *certSelector, guard drivers.Guard, logger *slog.Logger) (_ *volumeServer, err error) {
+func (n *Node) openNBD(config Config, logger *slog.Logger) (_ *volumeServer, err error) {
+	member, certs, guard := n.member, &n.credentials, n.guard
 	host, text, _ := net.SplitHostPort(config.advertisedAddress(config.NBD.Listen))
 	port, err := net.LookupPort("tcp", text)
 	if err != nil {
@@ -111,7 +111,7 @@ func openNBD(config Config, member *cluster.Node, certs *certSelector, guard dri
 	}
 	id := member.Identity()
 	addresses := &fence.AddressedExporter{
-		Addresses: newServiceAddresses(tool.NewMachine(), config.NBD.Interface, member, logger),
+		Addresses: n.newServiceAddresses(config.NBD.Interface, logger),
 		Guard:     guard, Lease: member.LeaseLeft, Logger: logger,
 	}
 	// Allow TLS 1.2, because Linux's nbd-client supports nothing newer.

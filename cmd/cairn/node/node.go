@@ -39,6 +39,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 	"github.com/cairn-storage/cairn/internal/fileserver/volumefs"
 	"github.com/cairn-storage/cairn/internal/loops"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 	"github.com/cairn-storage/cairn/replication"
 	"github.com/cairn-storage/cairn/rpc/openstack"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -70,6 +71,7 @@ type Node struct {
 	domain       *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
 	mounter      *volumefs.Mounter
 	connections  *connections.Tracker
+	neighbors    rawnet.Neighbors
 	gauges
 	gateway      *gateway.Gateway
 	console      *console.Console

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -128,7 +129,7 @@ func (n *Node) openProtocol(ctx context.Context, protocol cairn.Protocol, config
 			return nil, err
 		}
 		start := delayStart(exporter)
-		gate, err := newFencedNFSExporter(ctx, config, exporter, n.guard, n.member, n.logger)
+		gate, err := n.newFencedNFSExporter(ctx, config, exporter)
 		if err != nil {
 			return nil, errors.Join(err, closeExporter(exporter))
 		}
@@ -160,7 +161,7 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 		run(gate.Run)
 		run(func(ctx context.Context) { n.republishNodeWhenFenceUsable(ctx, gate) })
 		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server) })
-		poll(cairn.LoopFence, name, func(context.Context) error { return gate.Err() })
+		poll(cairn.LoopFence, name, func(context.Context) error { return cmp.Or(gate.Err(), n.checkLapses(gate.Addresses())) })
 		// This instance causes no handover, because a restart keeps the clients' file handles valid.
 		poll(cairn.LoopServe, name+" replies", gate.CheckReplies)
 	}
@@ -168,7 +169,9 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 		own.Go(func() error { return volumes.Serve(ctx, volumes.listener) })
 		run(volumes.addresses.Run)
 		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, volumes.FlushFailures) })
-		poll(cairn.LoopFence, name, func(context.Context) error { return volumes.addresses.Err() })
+		poll(cairn.LoopFence, name, func(context.Context) error {
+			return cmp.Or(volumes.addresses.Err(), n.checkLapses(volumes.addresses.Addresses))
+		})
 	}
 	stopped := make(chan struct{})
 	server.stop = func() {
@@ -214,7 +217,7 @@ func closeExporter(exporter drivers.Exporter) error {
 
 // closeOtherServers stops the servers that closeFileServers leaves.
 func (n *Node) closeOtherServers() error {
-	var failed []error
+	failed := []error{n.neighbors.Close()}
 	for protocol, server := range n.served().servers {
 		if !slices.Contains(fileProtocols(), protocol) {
 			failed = append(failed, closeExporter(server.exporter))

@@ -59,11 +59,11 @@ func (n *Node) openSMB(ctx context.Context, config Config) (*protocolServer, err
 	if config.SMB.Domain != nil {
 		n.domain = n.openSMBDomain(ctx, exporter, addresses)
 	}
-	gate, err := newFencedExporter(ctx, fence.Config{
+	gate, err := n.newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolSMB, Exporter: exporter, Guard: guard, Logger: logger,
 		Foreign: func() error { return fence.CheckPortOwner(settings.Port, exporter.PID) },
 		Gate:    config.newGate(cairn.ProtocolSMB, settings.Port),
-	}, config.SMB.Interface, member)
+	}, config.SMB.Interface)
 	if err != nil {
 		return nil, errors.Join(err, exporter.Close())
 	}

@@ -74,6 +74,7 @@ type Tracker struct {
 	own     map[Connection]time.Time
 	version uint64 // increases when the keys of own change
 	lists   map[cairn.NodeID]peerList
+	awaited map[netip.Addr]bool // the addresses with listed connections, none of which is live here
 }
 
 type progress struct {
@@ -183,7 +184,26 @@ func (t *Tracker) update(live map[Connection]bool) map[Connection]bool {
 			}
 		}
 	}
+	t.awaited = make(map[netip.Addr]bool, len(t.awaited))
+	for c := range others {
+		if c.ShareServer == "" {
+			t.awaited[c.Local.Addr()] = true
+		}
+	}
+	for c := range live {
+		if c.ShareServer == "" {
+			delete(t.awaited, c.Local.Addr())
+		}
+	}
 	return others
+}
+
+// HasWaitingClients reports whether any node lists clients of a service address, and none of them is
+// connected to this node.
+func (t *Tracker) HasWaitingClients(address netip.Addr) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.awaited[address]
 }
 
 // add puts connections on the node's list. t.mu is held.

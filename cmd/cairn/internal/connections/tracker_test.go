@@ -24,15 +24,23 @@ type machine struct {
 	file        string
 	tracker     *Tracker // nil without power
 	stop        func()
+	isNode      bool // the client uses the node itself, and not a share server
 
 	hasAddress, hasSocket, isFenced bool
 	tickles                         int
 }
 
+func (m *machine) shareServer() cairn.ShareServerID {
+	if m.isNode {
+		return ""
+	}
+	return "server"
+}
+
 func (m *machine) Observe(*rawnet.SocketCache) (_ map[netip.Addr]bool, live []Connection, _ error) {
 	m.Lock()
 	defer m.Unlock()
-	c := Connection{"server", netip.MustParseAddrPort("[fd00::9]:445"), netip.MustParseAddrPort("[fd00::2]:999")}
+	c := Connection{m.shareServer(), netip.MustParseAddrPort("[fd00::9]:445"), netip.MustParseAddrPort("[fd00::2]:999")}
 	if m.hasSocket {
 		live = append(live, c)
 	}
@@ -63,7 +71,7 @@ func (m *machine) publish(ctx context.Context, to cairn.NodeID, request *peerv1.
 func (m *machine) boot() {
 	m.tracker = NewTracker(Config{
 		Node: m.id, File: m.file, Publish: m.publish, Record: func(string, error) {},
-		Networks: func() map[cairn.ShareServerID]Network { return map[cairn.ShareServerID]Network{"server": m} },
+		Networks: func() map[cairn.ShareServerID]Network { return map[cairn.ShareServerID]Network{m.shareServer(): m} },
 		Peers:    func() []cairn.NodeID { return []cairn.NodeID{"silent", m.peer.id} },
 	})
 	ctx, stop := context.WithCancel(m.t.Context())
@@ -81,6 +89,32 @@ func (m *machine) pass(d time.Duration) {
 	defer m.Lock()
 	time.Sleep(d)
 	synctest.Wait()
+}
+
+func TestClientsWaitUntilTheyReconnect(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := &machine{Mutex: new(sync.Mutex), t: t, id: "a", file: filepath.Join(t.TempDir(), "a")}
+		b := &machine{Mutex: a.Mutex, t: t, id: "b", file: filepath.Join(t.TempDir(), "b"), peer: a}
+		a.Lock()
+		defer a.Unlock()
+		a.peer, a.isNode, b.isNode = b, true, true
+		a.boot()
+		b.boot()
+		for _, step := range []struct {
+			name string
+			do   func()
+			want bool
+		}{
+			{"no client", func() { a.hasAddress = true }, false},
+			{"failover", func() { a.hasSocket = true; a.pass(time.Second); a.cutPower(); b.hasAddress = true }, true},
+			{"reconnection", func() { b.hasSocket = true }, false},
+		} {
+			step.do()
+			if a.pass(time.Second); b.tracker.HasWaitingClients(netip.MustParseAddr("fd00::9")) != step.want {
+				t.Errorf("%s: HasWaitingClients() = %t", step.name, !step.want)
+			}
+		}
+	})
 }
 
 func TestLostConnectionsAreTickled(t *testing.T) {
