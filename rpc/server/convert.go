@@ -278,7 +278,7 @@ func nodePB(v *fsm.View, n *cairn.Node, raft Status) *pb.Node {
 		Draining: n.Draining, Retiring: n.IsRetiring, RaftRole: raft.raftRole(n.ID), CommandVersion: n.CommandVersion, JoinedAt: formatTimestamp(n.JoinedAt), Lost: n.Lost,
 	}
 	out.Health, out.Conditions = healthPB(v.NodeConditions(raft.nodeWithCurrentLiveness(n)))
-	out.MaintenanceUntil = formatTimestamp(n.MaintenanceUntil)
+	out.MaintenanceUntil, out.Witness = formatTimestamp(n.MaintenanceUntil), n.IsWitness
 	out.Replicas = int64(v.CountOn(n.ID, cairn.RoleActive) + v.CountOn(n.ID, cairn.RoleStandby))
 	for _, physical := range n.ShareServers.Networks {
 		out.PhysicalNetworks = append(out.PhysicalNetworks, &pb.PhysicalNetwork{Name: physical.Name, Kinds: toStrings(physical.Kinds)})

@@ -2813,7 +2813,9 @@ type Node struct {
 	// When the node's maintenance window expires (RFC 3339); empty if it has none.
 	MaintenanceUntil string `protobuf:"bytes,20,opt,name=maintenance_until,json=maintenanceUntil,proto3" json:"maintenance_until,omitempty"`
 	// True if the node is draining, and its standbys move to other nodes too.
-	Retiring      bool `protobuf:"varint,21,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	Retiring bool `protobuf:"varint,21,opt,name=retiring,proto3" json:"retiring,omitempty"`
+	// True if the node only votes. It has no pool and no keys, and serves no client.
+	Witness       bool `protobuf:"varint,30,opt,name=witness,proto3" json:"witness,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2977,6 +2979,13 @@ func (x *Node) GetMaintenanceUntil() string {
 func (x *Node) GetRetiring() bool {
 	if x != nil {
 		return x.Retiring
+	}
+	return false
+}
+
+func (x *Node) GetWitness() bool {
+	if x != nil {
+		return x.Witness
 	}
 	return false
 }
@@ -6059,7 +6068,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x16FinishAuthorityRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05force\x18\x02 \x01(\bR\x05force\"\x19\n" +
-	"\x17FinishAuthorityResponse\"\xa7\x05\n" +
+	"\x17FinishAuthorityResponse\"\xc1\x05\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x18\n" +
@@ -6082,7 +6091,8 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"conditions\x12F\n" +
 	"\x11physical_networks\x18\x11 \x03(\v2\x19.cairn.v1.PhysicalNetworkR\x10physicalNetworks\x12+\n" +
 	"\x11maintenance_until\x18\x14 \x01(\tR\x10maintenanceUntil\x12\x1a\n" +
-	"\bretiring\x18\x15 \x01(\bR\bretiring\x1a9\n" +
+	"\bretiring\x18\x15 \x01(\bR\bretiring\x12\x18\n" +
+	"\awitness\x18\x1e \x01(\bR\awitness\x1a9\n" +
 	"\vLabelsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\";\n" +

@@ -1131,9 +1131,12 @@ type JoinRequest struct {
 	// it.
 	CommandVersion uint32 `protobuf:"varint,5,opt,name=command_version,json=commandVersion,proto3" json:"command_version,omitempty"`
 	// The name that the machine has chosen, if the token names no node.
-	Name          string `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Name string `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
+	// A witness sets this instead of certificate_request. A leader of release 0.5.0 then rejects the
+	// request, instead of sending the cluster's keys.
+	WitnessCertificateRequest []byte `protobuf:"bytes,7,opt,name=witness_certificate_request,json=witnessCertificateRequest,proto3" json:"witness_certificate_request,omitempty"`
+	unknownFields             protoimpl.UnknownFields
+	sizeCache                 protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
@@ -1208,6 +1211,13 @@ func (x *JoinRequest) GetName() string {
 	return ""
 }
 
+func (x *JoinRequest) GetWitnessCertificateRequest() []byte {
+	if x != nil {
+		return x.WitnessCertificateRequest
+	}
+	return nil
+}
+
 // JoinResponse holds the credentials and settings that a new node needs.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1228,8 +1238,10 @@ type JoinResponse struct {
 	// The pools that a rejoining node had before, as an encoded RegisterPools command. The node
 	// treats each as present or missing, but never as new.
 	RegisterPools []byte `protobuf:"bytes,11,opt,name=register_pools,json=registerPools,proto3" json:"register_pools,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// True if the leader knows witnesses. It is also set in a rejection.
+	SupportsWitness bool `protobuf:"varint,12,opt,name=supports_witness,json=supportsWitness,proto3" json:"supports_witness,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *JoinResponse) Reset() {
@@ -1337,6 +1349,13 @@ func (x *JoinResponse) GetRegisterPools() []byte {
 		return x.RegisterPools
 	}
 	return nil
+}
+
+func (x *JoinResponse) GetSupportsWitness() bool {
+	if x != nil {
+		return x.SupportsWitness
+	}
+	return false
 }
 
 // ClusterInfo identifies a cluster.
@@ -1594,7 +1613,8 @@ func (x *RenewCertificateResponse) GetCertificate() []byte {
 type TakeAuthorityRequest struct {
 	state          protoimpl.MessageState `protogen:"open.v1"`
 	CertificatePem []byte                 `protobuf:"bytes,1,opt,name=certificate_pem,json=certificatePem,proto3" json:"certificate_pem,omitempty"`
-	KeyPem         []byte                 `protobuf:"bytes,2,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
+	// Empty for a witness.
+	KeyPem []byte `protobuf:"bytes,2,opt,name=key_pem,json=keyPem,proto3" json:"key_pem,omitempty"`
 	// If true, the node also switches to a certificate signed by this CA.
 	Adopt         bool `protobuf:"varint,3,opt,name=adopt,proto3" json:"adopt,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -1860,14 +1880,15 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\twall_time\x18\x03 \x01(\x03R\bwallTime\x120\n" +
 	"\aprocess\x18\x04 \x01(\v2\x16.cairn.peer.v1.ProcessR\aprocess\"(\n" +
 	"\x10AnnounceResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xd0\x01\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\x90\x02\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x1b\n" +
 	"\x06secret\x18\x02 \x01(\fB\x03\x80\x01\x01R\x06secret\x12/\n" +
 	"\x13certificate_request\x18\x03 \x01(\fR\x12certificateRequest\x12\x1b\n" +
 	"\twall_time\x18\x04 \x01(\x03R\bwallTime\x12'\n" +
 	"\x0fcommand_version\x18\x05 \x01(\rR\x0ecommandVersion\x12\x12\n" +
-	"\x04name\x18\x06 \x01(\tR\x04name\"\xd6\x03\n" +
+	"\x04name\x18\x06 \x01(\tR\x04name\x12>\n" +
+	"\x1bwitness_certificate_request\x18\a \x01(\fR\x19witnessCertificateRequest\"\x81\x04\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12:\n" +
 	"\x19authority_certificate_pem\x18\x02 \x01(\fR\x17authorityCertificatePem\x12/\n" +
@@ -1882,7 +1903,8 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\arefused\x18\t \x01(\v2\x16.cairn.peer.v1.FailureR\arefused\x12\x1a\n" +
 	"\bpatience\x18\n" +
 	" \x01(\rR\bpatience\x12%\n" +
-	"\x0eregister_pools\x18\v \x01(\fR\rregisterPools\"w\n" +
+	"\x0eregister_pools\x18\v \x01(\fR\rregisterPools\x12)\n" +
+	"\x10supports_witness\x18\f \x01(\bR\x0fsupportsWitness\"w\n" +
 	"\vClusterInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
