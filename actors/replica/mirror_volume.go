@@ -159,6 +159,7 @@ func (a *Actor) buildMirrorConfig(id cairn.ReplicaID, v *mirrorVolume) mirror.Co
 		PaceScrub: a.cfg.PaceScrub, PaceCopies: a.cfg.PaceCopies, IsRewritten: isRewritten(a.cfg.Viewer.View(), id),
 		Queue:     &a.catchUps,
 		Failed:    v.wake,
+		IsSilent:  a.cfg.IsNodeSilent,
 		IsDeleted: func(snapshot cairn.SnapshotID) bool { return a.isDeletedSnapshot(id, snapshot) },
 		Spared:    func() { a.addReport(&fsm.ReportChecksums{Replica: id, HasNewSpares: true}) },
 		Report:    func(f mirror.Finding) { a.recordFinding(id, f) },

@@ -78,6 +78,8 @@ type Config struct {
 	// DialMirror opens a stream to the node of a mirror. It is nil on a node that cannot host
 	// synchronous volumes, which then needs neither Wake nor Boot.
 	DialMirror func(context.Context, cairn.NodeID) (net.Conn, error)
+	// IsNodeSilent reports whether another node has stopped responding. It must not block. May be nil.
+	IsNodeSilent func(cairn.NodeID) bool
 	// MeasurePool calls Actor.MeasurePool on another node. If it is nil, pools have no reserve.
 	MeasurePool func(context.Context, cairn.NodeID, cairn.PoolID) (space.Free, error)
 	// PaceScrub and PaceCopies limit what scrubs read, and what primaries send to mirrors that catch

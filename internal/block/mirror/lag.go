@@ -238,12 +238,16 @@ func (p *Primary) ejectLaggards(o *op, factor int) {
 				others++
 			}
 		}
-		if others < p.set.MinCopies {
+		isSpare := others >= p.set.MinCopies
+		if !isSpare {
 			timeouts = max(timeouts, patientTimeouts)
 		}
 		// An op may have waited for other mirrors long before this one joined.
-		if min(o.mirrorTicks, l.awaitedTicks) > o.extraTicks()+ticksPerTimeout*timeouts {
+		switch waited := min(o.mirrorTicks, l.awaitedTicks); {
+		case waited > o.extraTicks()+ticksPerTimeout*timeouts:
 			l.failLocked(fmt.Errorf("is more than %s behind the primary", time.Duration(timeouts)*p.r.cfg.Timeout))
+		case waited > ticksPerTimeout && isSpare && !l.isBroken && p.r.cfg.IsSilent != nil && p.r.cfg.IsSilent(l.peer.Node):
+			l.failLocked(errors.New("its node does not respond"))
 		}
 	}
 }

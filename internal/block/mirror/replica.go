@@ -60,7 +60,10 @@ type Config struct {
 	// Timeout is how long a mirror without load may lag behind the primary's disk. All other timeouts
 	// are multiples of it. The default is one second.
 	Timeout time.Duration
-	Logger  *slog.Logger
+	// IsSilent reports whether a node has stopped responding, which load does not explain. It must not
+	// block, and may be nil.
+	IsSilent func(cairn.NodeID) bool
+	Logger   *slog.Logger
 	// PaceScrub limits what scrubs read from this replica. PaceCopies limits what it sends to mirrors
 	// that catch up while hosts do not wait for them. Both may be nil.
 	PaceScrub, PaceCopies Pacer
