@@ -237,7 +237,7 @@ func waitForStandbys(ctx context.Context, replicas pb.ReplicaServiceClient, volu
 // not exist.
 func (image sourceImage) volumeType(r *rest.Request) (string, error) {
 	name := image.Properties["cinder_img_volume_type"]
-	_, err := resource.FindType(r, cairn.FormatBlock, name)
+	_, err := resource.FindTypeForCreation(r, cairn.FormatBlock, name)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return "", nil
 	}

@@ -77,7 +77,7 @@ func retypeVolume(r *rest.Request, v volumeState) error {
 	if body.Type == "" || !slices.Contains([]string{"", "never", "on-demand"}, body.Policy) {
 		return rest.BadRequest("os-retype: want a new_type, and a migration_policy of never or on-demand")
 	}
-	t, err := resource.FindTypeForVolume(r, body.Type)
+	t, err := resource.FindTypeForCreation(r, cairn.FormatBlock, body.Type)
 	if err = firstError(err, checkNotEncrypted(t), v.checkStatus("changing its type", "available", "in-use")); err != nil {
 		return err
 	}

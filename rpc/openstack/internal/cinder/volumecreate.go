@@ -144,7 +144,7 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 	case source != nil && body.Type == "":
 		t, err = typeOfVolume(r, source)
 	default:
-		t, err = resource.FindTypeForVolume(r, body.Type)
+		t, err = resource.FindTypeForCreation(r, cairn.FormatBlock, body.Type)
 	}
 	if err == nil && bool(body.Multiattach) && !isMultiattach(t) {
 		err = rest.BadRequest("multiattach: needs a volume type with the extra spec multiattach")

@@ -67,7 +67,8 @@ func createShare(r *rest.Request) (rest.Response, error) {
 		return rest.Response{}, err
 	}
 	updateAffinityPeers(r, s, true)
-	if s.GetType() == cairn.LocalShareType && resource.IsBuiltInType(t) { // Not every node is upgraded.
+	isReplaced := s.GetType() == cairn.LocalShareType && resource.IsBuiltInType(t) // Not every node is upgraded.
+	if isReplaced || !resource.IsID(t.GetId()) {
 		if t, err = typeOfShare(r, s); err != nil {
 			return rest.Response{}, err
 		}
@@ -143,9 +144,9 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 	return t, err
 }
 
-// findTypeLocally is like resource.FindType, but first tries this node's state, which saves a round
-// trip to a majority. The creation checks again that the type exists and that the project may use
-// it.
+// findTypeLocally is like resource.FindTypeForCreation, but first tries this node's state, which
+// saves a round trip to a majority. The creation checks again that the type exists and that the
+// project may use it.
 func findTypeLocally(r *rest.Request, name string) (*pb.ShareType, error) {
 	request := &pb.GetTypeRequest{Name: name, Format: string(cairn.FormatFiles), Read: &pb.Read{Stale: true}}
 	if name == "" {
@@ -154,7 +155,7 @@ func findTypeLocally(r *rest.Request, name string) (*pb.ShareType, error) {
 	if response, err := r.Types.GetType(r.Context(), request); err == nil && (name != "" || resource.IsBuiltInType(response.GetType())) {
 		return response.GetType(), nil
 	}
-	return resource.FindType(r, cairn.FormatFiles, name)
+	return resource.FindTypeForCreation(r, cairn.FormatFiles, name)
 }
 
 func (c *shareCreation) setPlacement(r *rest.Request, t *pb.ShareType, request *pb.CreateShareRequest) (err error) {

@@ -51,11 +51,11 @@ func FindType(r *rest.Request, format cairn.Format, text string) (*pb.ShareType,
 	return nil, notFound(string(KindOf(format))+" type", text)
 }
 
-// FindTypeForVolume is like FindType, but also returns a built-in type that the cluster stores with
-// its first volume. The ID of such a type is its name.
-func FindTypeForVolume(r *rest.Request, text string) (*pb.ShareType, error) {
-	t, missing := FindType(r, cairn.FormatBlock, text)
-	if builtIn := cairn.BuiltInType(text); !errors.Is(missing, cairn.ErrNotFound) || builtIn == nil || builtIn.Format != cairn.FormatBlock {
+// FindTypeForCreation is like FindType, but also returns a built-in type that the cluster stores with
+// its first share or volume. The ID of such a type is its name.
+func FindTypeForCreation(r *rest.Request, format cairn.Format, text string) (*pb.ShareType, error) {
+	t, missing := FindType(r, format, text)
+	if builtIn := cairn.BuiltInType(text); !errors.Is(missing, cairn.ErrNotFound) || builtIn == nil || builtIn.Format != format {
 		return t, missing
 	}
 	response, err := r.Types.GetType(r.Context(), &pb.GetTypeRequest{Name: text, IncludeBuiltIn: true})
