@@ -47,6 +47,8 @@ const (
 	AbandonMove Action = "abandon move"
 	// Forget removes the record of a standby that a failed pool cannot delete.
 	Forget Action = "forget"
+	// RemoveThird removes the third replica of a pair from a node that is being retired.
+	RemoveThird Action = "remove third replica"
 	// Reunite promotes or moves a share to the node of its share server, or the reverse.
 	Reunite Action = "reunite"
 	// Relocate retries the share's creation in another pool, which the leader chooses.
@@ -123,6 +125,7 @@ func Plan(view *fsm.View, share *cairn.Share, in Input) Decision {
 		p.planLeaseExpiry()
 		p.planVerification()
 		p.planSurplusRemoval()
+		p.planThirdReplicaRemoval()
 		p.planMove() // Plan the move last, because its promotion locks the share.
 		p.Long = longRunningSteps(view, share)
 	}

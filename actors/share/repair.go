@@ -1,6 +1,8 @@
 package share
 
 import (
+	"time"
+
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/policy"
@@ -65,5 +67,21 @@ func (p *planner) recordDelay(trigger string, d policy.Delay) bool {
 func (p *planner) planSurplusRemoval() {
 	if r := p.view.SurplusStandby(p.share); r != nil && p.view.CheckVerified(p.share, r) == nil {
 		p.addStep(AdvanceMove, &fsm.AdvanceMove{Node: p.Node, Share: p.share.ID, Move: p.view.Move(p.share.ID).ID, VerifiesFirst: p.verifiesFirst()})
+	}
+}
+
+// thirdReplicaPoll is how often a removal that waits is planned again. No change wakes the actor.
+const thirdReplicaPoll = 5 * time.Second
+
+// planThirdReplicaRemoval lets a cluster of three become a pair. The leader does not plan this, because
+// it cannot have the other replicas confirm their data.
+func (p *planner) planThirdReplicaRemoval() {
+	third := policy.RetiringThirdReplica(p.view, p.share)
+	if third == nil {
+		return
+	}
+	p.replanAfter(thirdReplicaPoll)
+	if !policy.ThirdReplicaDelay(p.view, third).Exists() && !p.view.HasOnlyCopyOfDivergedSnapshot(third) {
+		p.addStep(RemoveThird, &fsm.RemoveReplica{Replica: third.ID, VerifiesFirst: p.verifiesFirst()})
 	}
 }

@@ -2,10 +2,12 @@ package share
 
 import (
 	"iter"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // HasSnapshotSchedule reports whether the share is available and has a snapshot schedule, and the
@@ -36,7 +38,7 @@ func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 		HasDeadline(v.Task(s.ID)) ||
 		fsm.IsReplicating(v.Task(s.ID)) ||
 		len(v.ImportsAndExportsOf(s)) > 0 ||
-		v.SurplusStandby(s) != nil ||
+		v.SurplusStandby(s) != nil || policy.RetiringThirdReplica(v, s) != nil ||
 		v.HasVerification(s.ID) || len(v.VerifiedTasks(s)) > 0 ||
 		HasRunningMove(v, s, node)
 }
@@ -66,6 +68,8 @@ func affectedShares(v *fsm.View, node cairn.NodeID, changes []fsm.Change) (share
 		switch change.Table {
 		case fsm.TableTypes:
 			all = true
+		case fsm.TableNodes: // A retirement can leave a replica without another place.
+			all = all || slices.ContainsFunc(slices.Collect(v.Nodes()), func(n *cairn.Node) bool { return n.IsRetiring })
 		case fsm.TableProjects: // Shares inherit the project's backup plan.
 			for s := range v.Shares(cairn.ProjectID(change.Key)) {
 				shares = append(shares, s.ID)

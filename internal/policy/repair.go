@@ -239,6 +239,10 @@ func (p *repairPlanner) planMove() {
 		p.plan(Repair{Kind: LeaveFullPool, Replica: from, Trigger: describePool(p.view, from, "is full")}, p.moveDelay(from))
 		return
 	}
+	if third := RetiringThirdReplica(p.view, p.share); third != nil { // The share's actor removes it.
+		p.mustWait(describePool(p.view, third, "is being retired"), ThirdReplicaDelay(p.view, third))
+		return
+	}
 	// A replaced replica is about to be discarded, unless it has unique data, which cannot move.
 	due := p.replicasThat(func(r *cairn.Replica) bool { return p.isDueToMove(r) && !p.view.IsLost(r) && !r.IsReplaced })
 	if len(due) == 0 {
