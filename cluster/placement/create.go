@@ -119,10 +119,6 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	kind = v.EffectiveType(&share, c.replaceDefaultType(v, &share, kind))
 	share.Type, share.Format, c.Share.Format = kind.Name, kind.Format, kind.Format
 	old := v.ShareByName(share.Project, share.Format, share.Name)
-	count := c.replicaCount(kind)
-	if v.CommandVersion() >= fsm.HealingVersion {
-		share.DesiredReplicas = int64(cmp.Or(c.Replicas, kind.DefaultReplicas()))
-	}
 	switch {
 	case c.Protocol == "" && share.Protocol == "" && old != nil:
 		// Use the existing share's protocol, because the default may have changed since its
@@ -136,6 +132,11 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		if share.Protocol, err = names.FindProtocol(v, c.Protocol, share.Format); err != nil {
 			return nil, err
 		}
+	}
+	desired := cmp.Or(c.Replicas, DefaultReplicas(v, kind, share.Protocol))
+	count := c.replicaCount(kind, desired)
+	if v.CommandVersion() >= fsm.HealingVersion {
+		share.DesiredReplicas = int64(desired)
 	}
 	if _, err := cairn.ParseSquash(share.Protocol, share.Metadata); err != nil {
 		return nil, err
@@ -236,11 +237,11 @@ func (c *Creation) choosePools(share, origin *cairn.Share, kind *cairn.ShareType
 
 // replicaCount returns the number of replicas to create. Asynchronous standbys cannot start before
 // the active replica has its data, so the type's default does not apply to data from outside.
-func (c *Creation) replicaCount(t *cairn.ShareType) int {
+func (c *Creation) replicaCount(t *cairn.ShareType, desired int) int {
 	if (c.IsFilled || c.Adopt != "") && t.Replication != cairn.ReplicationSync {
 		return cmp.Or(c.Replicas, 1)
 	}
-	return cmp.Or(c.Replicas, t.DefaultReplicas())
+	return desired
 }
 
 // explainMissingNodes adds to a placement error that too few nodes serve the share's protocol,

@@ -6,6 +6,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // requiredDriver returns the driver that a replica needs to replicate with one in the given pool. It
@@ -15,6 +16,17 @@ func requiredDriver(t *cairn.ShareType, other *cairn.Pool) string {
 		return ""
 	}
 	return other.Driver
+}
+
+// DefaultReplicas returns the number of replicas of a new share whose request names none. A
+// synchronous type that specifies none gets fewer in a small cluster, if that leaves one to spare.
+func DefaultReplicas(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) int {
+	replicas := t.DefaultReplicas()
+	minCopies, _ := t.MinCopies() // A stored type is valid.
+	if t.Specs[cairn.SpecDefaultReplicas] != "" || replicas <= minCopies+1 {
+		return replicas
+	}
+	return min(replicas, max(len(policy.NodesForNewReplicas(v, t, protocol)), minCopies+1))
 }
 
 // checkNodesForMirrors rejects a synchronous volume that has more replicas than there are nodes to
@@ -32,13 +44,28 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	case len(nodes) == 0:
 		what := fmt.Sprintf("%s: no node serves type %s over %s", share.Ref(), t.Name, share.Protocol)
 		return notServedError(v, share.Protocol, t.PutsFilesOnVolume(), what, cairn.ErrPrecondition)
-	case len(nodes) >= minCopies:
+	case len(nodes) == 2 && minCopies > 1: // With fewer replicas, the failure of either node would stop it.
+		advice += ", or use " + NamePairType(v, share) + ", which continues when either of two nodes fails"
+	case len(nodes) > minCopies, minCopies == 1:
 		advice += ", or request fewer replicas"
 	default:
 		advice += ", or use another type"
 	}
 	return fmt.Errorf("%s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; %s: %w",
 		share.Ref(), needed, t.Name, share.Protocol, len(nodes), advice, cairn.ErrPrecondition)
+}
+
+// NamePairType returns the type to recommend for two storage nodes. An operator's type can have the
+// name of the built-in one, and a cluster with an earlier release has none.
+func NamePairType(v *fsm.View, share *cairn.Share) string {
+	name := cairn.PairType
+	if share.Format == cairn.FormatFiles {
+		name = cairn.PairShareType
+	}
+	if t := v.FindTypeForCreation(name); t != nil && t.Format == share.Format && t.Failover == cairn.FailoverAuto && t.IsOfferedTo(share.Project) && t.Specs[cairn.SpecMinCopies] == "1" {
+		return "type " + name
+	}
+	return "a type with " + cairn.SpecMinCopies + "=1"
 }
 
 func nodesServing(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) map[cairn.NodeID]bool {

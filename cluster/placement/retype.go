@@ -25,10 +25,12 @@ func PlanMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 		}
 	}
 	minCopies, _ := t.MinCopies() // A stored type is valid.
-	wanted := minCopies
+	wanted, old := minCopies, v.MirrorSet(share.ID)
+	// A pair that gets a higher min_copies would otherwise stop with either of its nodes.
+	losesSpare := old != nil && int64(copies) > max(old.MinCopies, old.TargetCopies) && copies <= minCopies
 	if requested > 0 {
 		wanted = requested
-	} else if v.MirrorSet(share.ID) == nil || copies == 1 && (share.IsOnVolume || v.Type(share.Type).DefaultReplicas() == 1) {
+	} else if old == nil || losesSpare || copies == 1 && (share.IsOnVolume || v.Type(share.Type).DefaultReplicas() == 1) {
 		nodes := make(map[cairn.NodeID]bool)
 		for _, c := range candidates {
 			if fsm.CanServe(c.Pool, t, share.Protocol) {
@@ -36,7 +38,7 @@ func PlanMirrorsForRetype(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 			}
 		}
 		// The conversion must not wait for standbys that are lost.
-		if copies == 1 || copies-lost < minCopies && lost > 0 || t.Specs[cairn.SpecDefaultReplicas] != "" {
+		if copies == 1 || losesSpare || copies-lost < minCopies && lost > 0 || t.Specs[cairn.SpecDefaultReplicas] != "" {
 			wanted = max(wanted, min(t.DefaultReplicas(), len(nodes)))
 		}
 	}

@@ -243,7 +243,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				if old := v.OutdatedNodeNames(fsm.Version(start)); len(old) > 0 {
 					return nil, fmt.Errorf("restore: %s must be upgraded first; until then, restore with the client of release 0.2.0: %w", strings.Join(old, ", "), cairn.ErrUpgrade)
 				}
-				if req.GetType() == "" && mayBeOfLocalType(from) {
+				if req.GetType() == "" && yieldingTypeOfBackup(from) != nil {
 					c.Share.Type = typeOfBackup(v, from)
 				}
 				cmd, err := s.planCreateShare(v, c)

@@ -25,7 +25,7 @@ func (s *quotaService) GetCapacity(ctx context.Context, req *pb.GetCapacityReque
 		return nil, err
 	}
 	shareType = placement.TypeForPlacement(v, shareType, protocol)
-	replicas := cmp.Or(int(req.GetReplicas()), shareType.DefaultReplicas())
+	replicas := cmp.Or(int(req.GetReplicas()), placement.DefaultReplicas(v, shareType, protocol))
 	want := placement.Request{Fit: fsm.Fit{Protocol: protocol, Type: shareType, Replicated: replicas > 1}, Zone: req.GetZone()}
 	available, largest, err := placement.CapacityDuringOutages(v, want, replicas, s.placementCandidates(v))
 	if err != nil {

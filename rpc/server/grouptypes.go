@@ -42,6 +42,9 @@ func (c *caller) findMemberTypeIDs(v *fsm.View, names []string) (ids []cairn.Typ
 		return nil, fmt.Errorf("share types: %d are named, which is too many: %w", len(names), cairn.ErrInvalid)
 	}
 	for _, name := range names {
+		if v.UnstoredType(name) != nil {
+			return nil, fmt.Errorf("type %s: is built in, and can be named here after its first use; create a share or volume with it first: %w", name, cairn.ErrNotFound)
+		}
 		t := v.FindType(name)
 		if t == nil || !c.canSeeType(t) {
 			return nil, typeNotFoundError(name)

@@ -107,7 +107,7 @@ func TestMirroredTypeExplainsWhatIsMissing(t *testing.T) {
 		"upgrade":   {fsm.MirrorsVersion - 1, []string{"dir", "dir", "dir"}, "when every node is upgraded"},
 		"no server": {fsm.CurrentVersion, nil, "no node serves volumes yet"},
 		"one node":  {fsm.CurrentVersion, []string{"dir"}, "and the cluster has 1; add nodes, or use another type"},
-		"two nodes": {fsm.CurrentVersion, []string{"dir", "dir"}, "3 replicas of type mirrored need 3 nodes with a pool that serves nbd, and the cluster has 2; add nodes, or request fewer"},
+		"two nodes": {fsm.CurrentVersion, []string{"dir", "dir"}, "3 replicas of type mirrored need 3 nodes with a pool that serves nbd, and the cluster has 2; add nodes, or use type pair,"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newTestClusterAtVersion(t, 3, test.version)

@@ -113,16 +113,18 @@ func formerMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	return []string{fmt.Sprintf("%s: its mirrors are deleted and copied again; until the first is in sync, %s", v.Share(id).Ref(), risk)}
 }
 
-// retainedMirrorNotes warns that a retype to a synchronous type with one replica removes no mirror.
+// retainedMirrorNotes warns that a retype to a synchronous type with one or two replicas removes no
+// mirror.
 func retainedMirrorNotes(v *fsm.View, id cairn.ShareID) []string {
 	share := v.Share(id)
-	if share == nil || v.MirrorSet(id) == nil || v.NextType(id) != nil || v.CountReplicas(share) < 2 {
+	if share == nil || v.MirrorSet(id) == nil || v.NextType(id) != nil {
 		return nil
 	}
-	if t := v.Type(share.Type); t.Replication != cairn.ReplicationSync || t.DefaultReplicas() > 1 {
+	t := v.Type(share.Type)
+	if t.Replication != cairn.ReplicationSync || t.DefaultReplicas() > 2 || v.CountReplicas(share) <= t.DefaultReplicas() {
 		return nil
 	}
-	return []string{fmt.Sprintf("%s: has %d replicas, and type %s needs only one; remove those that you do not want", share.Ref(), v.CountReplicas(share), share.Type)}
+	return []string{fmt.Sprintf("%s: has %d replicas, and type %s needs only %d; remove those that you do not want", share.Ref(), v.CountReplicas(share), t.Name, t.DefaultReplicas())}
 }
 
 // pendingReplicaNotes warns if a retype leaves replicas for the cluster to add.

@@ -10,22 +10,29 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// A backup records only the name of its type, and the built-in type local gives up its name to an
+// A backup records only the name of its type, and each of cairn.YieldingTypes gives up its name to an
 // operator's type.
 
-// mayBeOfLocalType reports whether a backup is of a volume whose type had a name that the built-in
-// type local can have.
-func mayBeOfLocalType(b *pb.Backup) bool {
-	return strings.HasPrefix(b.GetShare(), string(cairn.KindVolume)+"/") && isNameOfLocalType(b.GetType())
+// yieldingTypeOfBackup returns the built-in type that can have had the name of the backup's type, or
+// nil.
+func yieldingTypeOfBackup(b *pb.Backup) *cairn.ShareType {
+	t, isVolume := yieldingTypeOfName(b.GetType()), strings.HasPrefix(b.GetShare(), string(cairn.KindVolume)+"/")
+	if t == nil || isVolume != (t.Format == cairn.FormatBlock) {
+		return nil
+	}
+	return t
 }
 
-func isNameOfLocalType(name string) bool {
-	return name == cairn.LocalType || strings.HasPrefix(name, cairn.LocalType+"-builtin")
+// yieldingTypeOfName also recognizes the names that a built-in type gets when it yields.
+func yieldingTypeOfName(name string) *cairn.ShareType {
+	original, _, _ := strings.Cut(name, "-builtin")
+	return cairn.YieldingType(original)
 }
 
 // typeOfBackup returns the current name of a backup's type.
 func typeOfBackup(v *fsm.View, b *pb.Backup) string {
-	if !mayBeOfLocalType(b) {
+	builtIn := yieldingTypeOfBackup(b)
+	if builtIn == nil {
 		return b.GetType()
 	}
 	// A type that is newer than the backup cannot be its type. The time lacks its fraction of a second.
@@ -37,22 +44,21 @@ func typeOfBackup(v *fsm.View, b *pb.Backup) string {
 	if named != nil && (named.Replication == cairn.ReplicationSync || named.CreatedAt < at.UnixNano()) {
 		return b.GetType()
 	}
-	builtIn := cairn.YieldingType(cairn.LocalType)
 	for t := range v.Types() {
-		isLocal := isNameOfLocalType(t.Name) && t.Description == builtIn.Description && v.OfferedType(t.Name) != nil
-		if isLocal && (named == nil || t.CreatedAt < at.Add(time.Second).UnixNano()) {
+		isBuiltIn := yieldingTypeOfName(t.Name) != nil && t.Description == builtIn.Description && v.OfferedType(t.Name) != nil
+		if isBuiltIn && (named == nil || t.CreatedAt < at.Add(time.Second).UnixNano()) {
 			return t.Name
 		}
 	}
-	if named == nil && v.UnstoredType(cairn.LocalType) != nil {
-		return cairn.LocalType
+	if named == nil && v.UnstoredType(builtIn.Name) != nil {
+		return builtIn.Name
 	}
 	return b.GetType()
 }
 
-// restoreTypeNotes warns if a volume may lose its checksums, as in a cluster that never had it.
+// restoreTypeNotes warns if a share may lose its checksums, as in a cluster that never had it.
 func restoreTypeNotes(v *fsm.View, req *pb.RestoreBackupRequest, from *pb.Backup) []string {
-	if req.GetType() != "" || req.GetOverwrite() != "" || !mayBeOfLocalType(from) {
+	if req.GetType() != "" || req.GetOverwrite() != "" || yieldingTypeOfBackup(from) == nil {
 		return nil
 	}
 	t, origin := v.FindTypeForCreation(typeOfBackup(v, from)), v.Share(cairn.ShareID(from.GetShareId()))

@@ -52,3 +52,16 @@ func TestRestoreFindsBuiltInTypeThatLostItsName(t *testing.T) {
 		})
 	}
 }
+
+func TestRestoreInNewClusterFindsRenamedPairTypes(t *testing.T) {
+	for name, share := range map[string]string{cairn.PairType: "volume/db", cairn.PairShareType: "team"} {
+		t.Run(name, func(t *testing.T) {
+			c := newPairCluster(t)
+			backup := &pb.Backup{Id: "b1", Share: share, Size: gib, Type: name + "-builtin", CreatedAt: "2026-01-01T00:00:00Z"}
+			got, err := c.adminClient().Backups().RestoreBackup(t.Context(), &pb.RestoreBackupRequest{Name: "restored", Repository: "offsite", Id: "b1", NoWait: true, Backup: backup})
+			if err != nil || got.GetShare().GetType() != name {
+				t.Errorf("got type %q, %v", got.GetShare().GetType(), err)
+			}
+		})
+	}
+}

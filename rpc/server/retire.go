@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	"github.com/cairn-storage/cairn/internal/policy"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -62,7 +63,7 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 	}
 	// The node forwards the clients that use its own address, and its removal would cut them off.
 	response.Shares, response.Staying = shares, truncateToMessageLimit(append(waits, s.describeBoundClients(ctx, out.view, n)...))
-	response.Notes = truncateToMessageLimit(append(drainNotes(out.view, n.ID), removalNotes(out.view, n)...))
+	response.Notes = truncateToMessageLimit(slices.Concat(drainNotes(out.view, n.ID), removalNotes(out.view, n), s.thirdReplicaNotes(n.ID)))
 	return response, nil
 }
 
@@ -180,13 +181,13 @@ func (s *Server) tryRetiringReplica(draft *fsm.Draft, r *cairn.Replica) error {
 	case r.ID == share.Active && !draft.Pool(r.Pool).Fault.Healthy():
 		return fmt.Errorf("pool %s has failed, and has the active replica of %s in project %s; promote another replica, or repair or replace the pool",
 			poolName(draft.View, r.Pool), share.Ref(), share.Project)
-	case share.Deleted() || r.Want.Presence != cairn.Present || move.Running() && move.From == r.ID:
+	case share.Deleted() || r.Want.Presence != cairn.Present || move.Running() && move.From == r.ID, isThirdReplica(draft.View, r):
 		return nil
 	}
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	pool, err := planner.PlaceRepair(draft.View, share, r, 0)
 	if err != nil {
-		return fmt.Errorf("%s in project %s would lose a replica; add a node or pool, or remove that replica: %w", share.Ref(), share.Project, err)
+		return fmt.Errorf("%s in project %s would lose a replica; add a node or pool, or %s: %w", share.Ref(), share.Project, adviseFewerReplicas(draft.View, share), err)
 	}
 	if target, _ := pool.Split(); target != r.Node && !planner.CanSiblingsFollow(draft.View, r, target) {
 		return fmt.Errorf("the shares of %s fail over together, and no node has room for all; add a node or pool", draft.ShareServer(share.Server).Ref())
@@ -199,6 +200,39 @@ func (s *Server) tryRetiringReplica(draft *fsm.Draft, r *cairn.Replica) error {
 		return nil
 	}
 	return err
+}
+
+func isThirdReplica(v *fsm.View, r *cairn.Replica) bool {
+	third := policy.RetiringThirdReplica(v, v.Share(r.Share))
+	return third != nil && third.ID == r.ID
+}
+
+// adviseFewerReplicas returns how a share can do with one replica fewer. Two that are both needed
+// would stop it with either node.
+func adviseFewerReplicas(v *fsm.View, share *cairn.Share) string {
+	if set := v.MirrorSet(share.ID); set != nil && set.MinCopies == 2 && v.CountReplicas(share) == 3 {
+		return "first give it " + placement.NamePairType(v, share)
+	}
+	return "remove that replica"
+}
+
+// thirdReplicaNotes announces the replicas that the retirement of a node removes instead of moving.
+func (s *Server) thirdReplicaNotes(node cairn.NodeID) []string {
+	draft := s.cfg.State.Machine().Draft()
+	if draft.Try(fsm.Meta{At: s.nowNanos()}, &fsm.Retire{Node: node}).Err != nil {
+		return nil // The node has been removed in the meantime.
+	}
+	var names []string
+	for r := range draft.ReplicasOn(node) {
+		if share := draft.Share(r.Share); isThirdReplica(draft.View, r) {
+			names = append(names, string(share.Project)+"/"+share.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	slices.Sort(names)
+	return []string{"no other node can take the third replica of " + namelist.Join(names) + ", so it is removed; the two of the type remain"}
 }
 
 // describeRetirement returns the sorted names of the replicas' shares, and what these wait for.
