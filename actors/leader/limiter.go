@@ -49,6 +49,8 @@ type limiter struct {
 	// as is the number of shares that each node serves.
 	moves, promotions int
 	load              map[cairn.NodeID]int
+	// groupNodes has the node to which a member of each group was promoted in this round.
+	groupNodes map[cairn.GroupID]cairn.NodeID
 	// urgentMoves counts the moves of volumes whose hosts wait.
 	urgentMoves int
 	// These count the large shares among moves and urgentMoves.
@@ -123,7 +125,7 @@ func (l *limiter) countMovesAndPromotions(view *fsm.View) {
 	l.moves, l.promotions, l.load = 0, 0, make(map[cairn.NodeID]int)
 	l.urgentMoves, l.placed = 0, make(map[cairn.ShareID]bool)
 	l.largeMoves, l.largeUrgentMoves = 0, 0
-	l.incoming = make(map[cairn.PoolID]int64)
+	l.incoming, l.groupNodes = make(map[cairn.PoolID]int64), make(map[cairn.GroupID]cairn.NodeID)
 	for move := range view.Moves("") {
 		if move.Running() && !move.Held && view.StepOf(move) == fsm.MoveCopies {
 			l.countCopy(view, view.Replica(move.To))
@@ -154,6 +156,7 @@ func (l *limiter) proposeStepsWithinLimits(ctx context.Context, view *fsm.View) 
 	standbys := l.queryStandbys(ctx, view, shares)
 	in := l.newSharePlanInput(share.ByLimiter)
 	in.Telemetry.Load, in.Telemetry.Latency, in.Telemetry.BudgetWindow = l.load, l.poolLatencies(view), l.Timing.Rest
+	in.Telemetry.GroupNodes = l.groupNodes
 	l.addOutageTelemetry(&in.Telemetry)
 	for _, s := range shares {
 		in.Telemetry.Standbys = standbys[s.ID]
@@ -305,6 +308,9 @@ func (l *limiter) proposeStepIfUnderLimit(ctx context.Context, view *fsm.View, s
 	}
 	if attempt.To != nil {
 		l.load[attempt.To.Node]++
+		if s.Group != "" {
+			l.groupNodes[s.Group] = attempt.To.Node
+		}
 	}
 	return why, nil
 }

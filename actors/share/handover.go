@@ -27,7 +27,8 @@ func CanClientsFollow(view *fsm.View, share *cairn.Share) bool {
 }
 
 func (p *planner) roles() policy.Roles {
-	return policy.Roles{View: p.view, Now: p.Now, Window: p.Telemetry.BudgetWindow, Load: p.Telemetry.Load, Latency: p.Telemetry.Latency}
+	t := p.Telemetry
+	return policy.Roles{View: p.view, Now: p.Now, Window: t.BudgetWindow, Load: t.Load, GroupNodes: t.GroupNodes, Latency: t.Latency}
 }
 
 func (p *planner) candidates() (all []policy.Candidate) {

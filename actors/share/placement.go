@@ -29,6 +29,8 @@ type Telemetry struct {
 	// Load is the number of shares that each standby's node serves, including running promotions to
 	// it.
 	Load map[cairn.NodeID]int
+	// GroupNodes has the node to which the leader has promoted a member of each group since the view.
+	GroupNodes map[cairn.GroupID]cairn.NodeID
 	// Latency has the known latencies of the working pools.
 	Latency map[cairn.PoolID]cairn.DiskLatency
 	// DownFor is how long the leader has seen each node as down.

@@ -19,6 +19,8 @@ type Roles struct {
 	Window time.Duration
 	// Load is the number of shares that each node serves, including running promotions to it.
 	Load map[cairn.NodeID]int
+	// GroupNodes has the node to which a member of each group goes, where View does not show that yet.
+	GroupNodes map[cairn.GroupID]cairn.NodeID
 	// Latency has the known latencies of the working pools.
 	Latency map[cairn.PoolID]cairn.DiskLatency
 	// Downtime returns for how long between two times no client can have written to a pool.
@@ -56,16 +58,21 @@ func (p Roles) Rank(candidates []Candidate) []Candidate {
 	if len(candidates) < 2 {
 		return candidates
 	}
-	history := p.historyOf(p.View.Share(candidates[0].Row.Share))
+	share := p.View.Share(candidates[0].Row.Share)
+	history, groupNode := p.historyOf(share), p.groupNode(share)
 	return slices.SortedFunc(slices.Values(candidates), func(a, b Candidate) int {
-		return cmp.Or(
-			cmp.Compare(max(a.Grade(), fitness.Avoid), max(b.Grade(), fitness.Avoid)),
-			cmp.Compare(a.dataClass, b.dataClass),
-			cmp.Compare(a.defects, b.defects),
-			cmp.Compare(history.lastFailure(a.Row.ID), history.lastFailure(b.Row.ID)),
-			cmp.Compare(p.Load[a.Node.ID], p.Load[b.Node.ID]),
-			cmp.Compare(a.Row.ID, b.Row.ID))
+		return cmp.Or(history.compareMerit(a, b), p.compareNodes(a.Node.ID, b.Node.ID, groupNode), cmp.Compare(a.Row.ID, b.Row.ID))
 	})
+}
+
+// compareMerit orders two candidates by their fitness, data and failures. Only if it returns 0 may
+// their nodes decide.
+func (h history) compareMerit(a, b Candidate) int {
+	return cmp.Or(
+		cmp.Compare(max(a.Grade(), fitness.Avoid), max(b.Grade(), fitness.Avoid)),
+		cmp.Compare(a.dataClass, b.dataClass),
+		cmp.Compare(a.defects, b.defects),
+		cmp.Compare(h.lastFailure(a.Row.ID), h.lastFailure(b.Row.ID)))
 }
 
 // best returns the first candidate of Rank, or nil.

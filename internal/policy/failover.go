@@ -102,21 +102,23 @@ func (p Roles) losesTooMuch(o Outage, best Candidate, limit string) Choice {
 		"node %s would take over without the last %s of writes, but %s", best.Node.Name, roundDuration(p.loss(o, best)), limit)}
 }
 
-// FailOver returns a choice for each outage. No budget delays a failover.
+// FailOver returns a choice for each outage. No budget delays a failover. It counts the load itself,
+// and spreads the shares over their equally good standbys.
 func (p Roles) FailOver(outages []Outage) []Choice {
+	p = p.forOutages(outages)
 	choices, safe := make([]Choice, len(outages)), make([][]Candidate, len(outages))
 	for i, o := range outages {
 		safe[i], choices[i] = p.safeStandbys(o)
 		safe[i] = filter(safe[i], func(c Candidate) bool { return c.Grade() <= max(safe[i][0].Grade(), fitness.Avoid) })
 	}
 	nodes := p.chooseServerNodes(outages, safe)
-	for i, o := range outages {
-		if len(safe[i]) == 0 {
-			continue
-		}
+	for _, i := range p.spreadingOrder(outages, safe) {
+		o, ranked := outages[i], p.Rank(safe[i])
 		// A share that cannot go with its server still fails over, and is reunited with it later.
-		to := &safe[i][max(0, slices.IndexFunc(safe[i], func(c Candidate) bool { return c.Node.ID == nodes[o.Share.Server] }))]
-		choices[i] = p.waitForBlamedNode(o, p.estimateLoss(o, to))
+		to := &ranked[max(0, slices.IndexFunc(ranked, func(c Candidate) bool { return c.Node.ID == nodes[o.Share.Server] }))]
+		if choices[i] = p.waitForBlamedNode(o, p.estimateLoss(o, to)); choices[i].To != nil {
+			p.assign(o.Share, to.Node.ID)
+		}
 	}
 	return choices
 }
@@ -142,7 +144,7 @@ func (p Roles) loss(o Outage, c Candidate) time.Duration { return p.estimateLoss
 
 // chooseServerNodes returns the node to which the shares of each share server go. That is the server's
 // node if the server has already left with other shares. Otherwise it is the node that can take over
-// the most shares, and then loses the least.
+// the most shares, then loses the least, and then has the lowest load.
 func (p Roles) chooseServerNodes(outages []Outage, safe [][]Candidate) map[cairn.ShareServerID]cairn.NodeID {
 	type tally struct {
 		shares  int
@@ -162,14 +164,16 @@ func (p Roles) chooseServerNodes(outages []Outage, safe [][]Candidate) map[cairn
 			tallies[o.Share.Server][c.Node.ID] = tally{sum.shares + 1, sum.loss + p.loss(o, c), sum.defects | c.defects}
 		}
 	}
-	targets := make(map[cairn.ShareServerID]cairn.NodeID)
-	for server, nodes := range tallies {
+	targets, load := make(map[cairn.ShareServerID]cairn.NodeID), maps.Clone(p.Load)
+	for _, server := range slices.Sorted(maps.Keys(tallies)) {
+		nodes := tallies[server]
 		if targets[server] = p.View.ShareServer(server).Node; nodes[targets[server]].shares == 0 {
 			targets[server] = slices.MinFunc(slices.Collect(maps.Keys(nodes)), func(a, b cairn.NodeID) int {
 				x, y := nodes[a], nodes[b]
-				return cmp.Or(y.shares-x.shares, cmp.Compare(x.loss, y.loss), cmp.Compare(x.defects, y.defects), cmp.Compare(a, b))
+				return cmp.Or(y.shares-x.shares, cmp.Compare(x.loss, y.loss), cmp.Compare(x.defects, y.defects), load[a]-load[b], cmp.Compare(a, b))
 			})
 		}
+		load[targets[server]] += nodes[targets[server]].shares
 	}
 	return targets
 }

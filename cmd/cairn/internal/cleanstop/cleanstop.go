@@ -49,7 +49,7 @@ type stop struct {
 	self   cairn.NodeID
 	logger *slog.Logger
 	tried  map[attempt]bool
-	given  map[cairn.NodeID]int // number of promotions to each node
+	load   map[cairn.NodeID]int // number of shares that each node serves or has been given
 }
 
 // Run returns when the server may exit. The node must keep serving until then.
@@ -58,7 +58,7 @@ func Run(ctx context.Context, member Member, logger *slog.Logger) {
 	if len(status.Members) < 2 {
 		return
 	}
-	s := &stop{Member: member, self: status.Node, logger: logger, tried: make(map[attempt]bool), given: make(map[cairn.NodeID]int)}
+	s := &stop{Member: member, self: status.Node, logger: logger, tried: make(map[attempt]bool)}
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	canHandOver := s.Announced() && s.Machine().View().CommandVersion() >= fsm.CleanStopVersion

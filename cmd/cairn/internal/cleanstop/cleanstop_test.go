@@ -139,7 +139,18 @@ func TestCleanStop(t *testing.T) {
 		want    string        // targets of the promotions
 		takes   time.Duration // in virtual time, rounded down to seconds
 	}{
-		"shares are spread":     {arrange: add(cairn.FailoverAuto, cairn.ProtocolWebDAV), want: "a-n2 b-n3"},
+		"shares are spread": {arrange: add(cairn.FailoverAuto, cairn.ProtocolWebDAV), want: "a-n2 b-n3"},
+		"a group stays together": {want: "a-n2 b-n2", arrange: func(f *fixture) {
+			f.addShare("b", cairn.FailoverAuto, cairn.ProtocolWebDAV)
+			f.mustApply(&fsm.CreateGroup{Group: cairn.Group{ID: "g", Project: cairn.DefaultProject, Name: "g"}, Members: []cairn.ShareID{"a", "b"}})
+		}},
+		"a standby's node is busier": {want: "a-n3", arrange: func(f *fixture) {
+			f.addShare("b", cairn.FailoverAuto, cairn.ProtocolWebDAV)
+			f.mustApply(&fsm.PromoteShare{Share: "b", Replica: "b-n2", Task: "t"})
+			for f.machine.View().Task("b").Running() {
+				f.reportReplicas("b")
+			}
+		}},
 		"manual failover":       {arrange: add(cairn.FailoverManual, cairn.ProtocolWebDAV), want: "a-n2"},
 		"no service address":    {arrange: add(cairn.FailoverAuto, cairn.ProtocolNFS), want: "a-n2"},
 		"a standby is draining": {arrange: apply(&fsm.DrainNode{Node: "n2", Draining: true}), want: "a-n3"},

@@ -34,6 +34,7 @@ func (s *stop) handOverShares(ctx context.Context) error {
 	if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
 		return nil
 	}
+	s.load = policy.CountRoles(s.Machine().View())
 	startedAt, succeededAt := time.Now(), time.Now()
 	for pause := settleTime; ; pause = pollInterval {
 		select {
@@ -109,13 +110,21 @@ func (s *stop) startPromotions(ctx context.Context, elapsed time.Duration) (isWa
 			}
 			if result.Err == nil { // Otherwise the state has changed, and the next round decides again.
 				s.tried[attemptOf(row, to.Node.ID)] = true
-				s.given[to.Node.ID]++
+				s.load[to.Node.ID] += countSharesThatMoveWith(draft.View, row)
 			}
 			promotions++
 			break
 		}
 	}
 	return isWaiting || promotions > 0, nil
+}
+
+// countSharesThatMoveWith returns the number of shares of the share's server, or 1 if it has none.
+func countSharesThatMoveWith(view *fsm.View, s *cairn.Share) int {
+	if server := view.ShareServer(s.Server); server != nil {
+		return len(slices.Collect(view.LiveSharesOfServer(server)))
+	}
+	return 1
 }
 
 func isTakingSnapshot(view *fsm.View, s *cairn.Share) bool {
@@ -138,7 +147,7 @@ func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []policy.Candidate 
 		return nil
 	}
 	untried := slices.DeleteFunc(policy.Candidates(view, row), func(to policy.Candidate) bool { return !to.IsReady() || s.tried[attemptOf(row, to.Node.ID)] })
-	return policy.Roles{View: view, Now: time.Now(), Load: s.given}.Rank(untried)
+	return policy.Roles{View: view, Now: time.Now(), Load: s.load}.Rank(untried)
 }
 
 func (s *stop) logRemainingShares() {
