@@ -80,6 +80,8 @@ var eventTexts = map[string]string{
 	"cluster.created":     "cluster %s created",
 	"cluster.restored":    "node %s begins with a backup of the state that was %t old; the other nodes have to join again",
 
+	"cluster.rebalancing": "the cluster rebalances the roles of volumes after an outage (planned promotions: %s, task %s)",
+
 	"group.added":   "%s is in group %s",
 	"group.created": "group %s created",
 	"group.deleted": "group %s deleted",

@@ -109,6 +109,9 @@ type Share struct {
 	// AutoFailoverSince is when a retype gave the share automatic failover, or 0. Until then, clients
 	// could write without a quorum.
 	AutoFailoverSince int64 `json:",omitempty" since:"10"`
+	// IsDisplaced is set if a fault, a drain or a clean stop has moved the role of a synchronous volume.
+	// Any other promotion clears it.
+	IsDisplaced bool `json:",omitempty" since:"11"`
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

@@ -96,6 +96,17 @@ func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true"
 // planned promotions of its shares.
 const SpecMemberPromotion = "member_promotion"
 
+// SpecRebalance is the extra spec that selects the displaced volumes whose roles the cluster rebalances
+// without a request.
+const SpecRebalance = "rebalance"
+
+// The values of SpecRebalance.
+const (
+	RebalanceAuto     = "auto"     // Volumes whose hosts are known to reconnect. This is the default.
+	RebalanceAttached = "attached" // Also volumes that any NBD client has attached.
+	RebalanceManual   = "manual"   // No volume.
+)
+
 // ReplicationType is the replication mode of a share type, like Manila's replication_type.
 type ReplicationType string
 

@@ -90,11 +90,11 @@ func TestShareServerFailsOverToLessLoadedNode(t *testing.T) {
 				f.mustApply(c)
 			}
 		}
+		f.addShare("x", "auto", 2, 3)
 		apply(networktest.Setup(f.View())...)
 		for _, share := range []cairn.ShareID{"a", "b", "c"} {
 			networktest.AddMirroredShare(f.View, apply, share, cairn.ProtocolNFS, createShareCommand(string(share), "", 1, 2, 3).Replicas...)
 		}
-		f.addShare("x", "auto", 2, 3)
 		defer f.startTerm(f.newController())()
 		f.markNodeDown(1)
 		advanceTime(time.Second)

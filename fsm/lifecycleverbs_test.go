@@ -19,7 +19,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 		return &ExpireTask{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), cairn.TaskID(a.positionalArg(1)), cairn.ReplicaID(a.takeValue("to", "")), 60 * second}
 	},
 	"rebalance": func(s *story, a *args) Command {
-		return &StartRebalance{cairn.TaskID(a.positionalArg(0)), a.hasFlag("roles"), a.takeInt("total")}
+		return &StartRebalance{cairn.TaskID(a.positionalArg(0)), a.hasFlag("roles"), a.takeInt("total"), a.hasFlag("automatic")}
 	},
 	"shift": func(s *story, a *args) Command {
 		to := Placement{"r-next", cairn.PoolID(a.takeValue("to", ""))}

@@ -47,5 +47,9 @@ func (c *HandOverShare) apply(tx *Tx) (string, error) {
 	case tx.Node(to.Node).IsStopping:
 		return "", wrapf(cairn.ErrPrecondition, "%s: node %s is stopping too", share.Ref(), tx.Node(to.Node).Name)
 	}
-	return c.Promotion.apply(tx)
+	task, err := c.Promotion.apply(tx)
+	if err == nil {
+		tx.setDisplaced(c.Promotion.Share, true)
+	}
+	return task, err
 }

@@ -20,7 +20,24 @@ func (tx *Tx) recordRoleFailure(id cairn.ShareID, replica cairn.ReplicaID, kind 
 	row := *tx.Share(id)
 	retained := row.RoleFailures[max(0, len(row.RoleFailures)+1-maxRoleFailures):]
 	row.RoleFailures = append(slices.Clone(retained), cairn.RoleFailure{Replica: replica, Kind: kind, At: tx.meta.At})
+	row.IsDisplaced = row.IsDisplaced || kind != cairn.RoleNotTaken && tx.canBeDisplaced(&row)
 	putRow(tx, tx.shares, &row)
+}
+
+// DisplacementVersion is the command version from which synchronous volumes record that they are
+// displaced, and the leader rebalances their roles without a request.
+const DisplacementVersion = 11
+
+func (v *View) canBeDisplaced(s *cairn.Share) bool {
+	return v.hasVersion(DisplacementVersion) && s.IsVolume() && v.MirrorSet(s.ID) != nil
+}
+
+func (tx *Tx) setDisplaced(id cairn.ShareID, isDisplaced bool) {
+	row := *tx.Share(id)
+	if isDisplaced = isDisplaced && tx.canBeDisplaced(&row); isDisplaced != row.IsDisplaced {
+		row.IsDisplaced = isDisplaced
+		putRow(tx, tx.shares, &row)
+	}
 }
 
 // recordFailedPromotion records the promotion that has just ended, unless it has succeeded.

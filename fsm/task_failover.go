@@ -86,6 +86,8 @@ func (c *FailoverShares) apply(tx *Tx) (string, error) {
 		err := tx.withSavepoint(func() error { return f.apply(tx) })
 		if err == nil && !f.Forced {
 			tx.recordRoleFailure(f.Share, before.Active, cairn.RoleFailedOver)
+		} else if err == nil {
+			tx.setDisplaced(f.Share, false)
 		}
 		tx.each = append(tx.each, err)
 	}

@@ -40,6 +40,8 @@ type PromoteShare struct {
 	Task    cairn.TaskID
 	// IsHandover is set if the cluster leaves the active replica because of a fault.
 	IsHandover bool `json:",omitempty" since:"10"`
+	// IsDrain is set if the cluster leaves the active replica because its node is draining.
+	IsDrain bool `json:",omitempty" since:"11"`
 }
 
 func (*PromoteShare) opCode() Op                  { return OpPromoteShare }
@@ -97,6 +99,7 @@ func (c *PromoteShare) start(tx *Tx) error {
 	tx.startTask(share, &cairn.Task{ID: c.Task, Kind: cairn.TaskPromote, Replica: to.ID})
 	tx.updateDesiredState(from, func(w *cairn.ReplicaWant) { w.Sealed = true })
 	tx.emitEvent("share.promoting", share.Project, share.Ref(), share.Name, tx.Node(from.Node).Name, node.Name)
+	tx.setDisplaced(share.ID, c.IsHandover || c.IsDrain)
 	return nil
 }
 

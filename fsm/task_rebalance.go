@@ -47,11 +47,14 @@ func (v *View) waitsForRebalancePart(*cairn.Task) string {
 const maxRebalanceWarnings = 10
 
 // StartRebalance starts a rebalance of at most Total moves or promotions, or joins a running
-// rebalance of the same kind.
+// rebalance of the same kind. An operator's rebalance cancels an automatic one.
 type StartRebalance struct {
 	Task  cairn.TaskID
 	Roles bool // rebalance with promotions instead of moves
 	Total int64
+	// IsAutomatic is set with Roles if the leader starts the rebalance. It then promotes only the
+	// standbys of displaced volumes.
+	IsAutomatic bool `json:",omitempty" since:"11"`
 }
 
 // AdvanceRebalance starts the next step of a rebalance, as a subtask with the ID in Part. The step
@@ -89,6 +92,8 @@ type Rebalance struct {
 	Handled int64          `json:"handled"` // number of moves or promotions started or skipped
 	Skipped int64          `json:"skipped"`
 	Parts   []cairn.TaskID `json:"parts"` // subtasks that have not succeeded
+
+	IsAutomatic bool `json:"automatic,omitempty"`
 
 	Task   *cairn.Task `json:"-"`
 	Failed *cairn.Task `json:"-"` // a subtask that failed or was cancelled
@@ -145,9 +150,16 @@ func (c *StartRebalance) apply(tx *Tx) (string, error) {
 	if err := checkID(cairn.KindTask, c.Task); err != nil {
 		return "", err
 	}
+	if r := tx.Rebalance(); r != nil && r.IsAutomatic && !c.IsAutomatic {
+		tx.endTask(r.taskWithCurrentParams(), cairn.TaskCancelled, cairn.Fault{})
+	}
 	switch r := tx.Rebalance(); {
 	case r == nil:
-		tx.startTask(nil, (&Rebalance{Roles: c.Roles, Total: c.Total, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}).taskWithCurrentParams())
+		r = &Rebalance{Roles: c.Roles, Total: c.Total, IsAutomatic: c.IsAutomatic, Task: &cairn.Task{ID: c.Task, Kind: cairn.TaskRebalance}}
+		tx.startTask(nil, r.taskWithCurrentParams())
+		if c.IsAutomatic {
+			tx.emitEvent("cluster.rebalancing", "", clusterRef(tx.Cluster()), c.Total, c.Task)
+		}
 	case r.Roles == c.Roles:
 		tx.task = r.Task.ID
 	default:
@@ -173,6 +185,8 @@ func (c *AdvanceRebalance) apply(tx *Tx) (string, error) {
 		err = wrapf(cairn.ErrStale, "rebalance: shift %d is not the next one", c.Handled+1)
 	case c.Skip != "":
 		r.Skipped++
+	case r.IsAutomatic && (tx.Share(c.Share) == nil || !tx.Share(c.Share).IsDisplaced):
+		err = wrapf(cairn.ErrStale, "rebalance: volume %s was deleted or promoted meanwhile", c.Share)
 	case r.Roles:
 		r.Parts = append(r.Parts, c.Part)
 		_, err = (&PromoteShare{Share: c.Share, Replica: c.Replica, Task: c.Part}).apply(tx)

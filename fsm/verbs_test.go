@@ -69,7 +69,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return &ReportStopping{cairn.NodeID(a.positionalArg(0)), a.takeInt("registered") * second}
 	},
 	"stop-handover": func(s *story, a *args) Command {
-		return &HandOverShare{cairn.NodeID(a.positionalArg(0)), PromoteShare{cairn.ShareID(a.positionalArg(1)), cairn.ReplicaID(a.positionalArg(2)), s.nextTaskID(a), false}}
+		return &HandOverShare{cairn.NodeID(a.positionalArg(0)), PromoteShare{cairn.ShareID(a.positionalArg(1)), cairn.ReplicaID(a.positionalArg(2)), s.nextTaskID(a), false, false}}
 	},
 	"maintenance": func(_ *story, a *args) Command {
 		return &SetMaintenance{cairn.NodeID(a.positionalArg(0)), a.takeInt("seconds") * second, a.takeInt("expired") * second}
@@ -335,7 +335,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return c
 	},
 	"promote": func(s *story, a *args) Command {
-		return &PromoteShare{cairn.ShareID(a.positionalArg(0)), cairn.ReplicaID(a.positionalArg(1)), s.nextTaskID(a), false}
+		return &PromoteShare{cairn.ShareID(a.positionalArg(0)), cairn.ReplicaID(a.positionalArg(1)), s.nextTaskID(a), false, false}
 	},
 	"move": func(s *story, a *args) Command {
 		return &MoveShare{

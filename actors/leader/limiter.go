@@ -64,12 +64,16 @@ type limiter struct {
 	observed policy.Outages
 	// havePoolsChanged is true if a node or pool has changed since the last round.
 	havePoolsChanged bool
+	steadiness       steadiness
+	// plannedAt is when the limiter last looked for displaced volumes.
+	plannedAt time.Time
 }
 
 func (l *limiter) runPlacementRound(ctx context.Context) {
 	l.endExpiredMaintenance(ctx, l.Viewer.View())
 	l.reportSlowPools(ctx, l.Viewer.View())
 	l.havePoolsChanged = l.watch.havePoolsChanged.Swap(false)
+	l.startAutomaticRebalance(ctx, l.Viewer.View())
 	if view := l.Viewer.View(); len(l.sharesNeedingPlacement(view)) == 0 && view.Rebalance() == nil {
 		l.reasons.Replace(l.Logger, l.name, nil)
 	} else if view = l.readView(ctx); view != nil {

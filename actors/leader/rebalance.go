@@ -57,16 +57,23 @@ func (l *limiter) nextRebalanceCommand(ctx context.Context, view *fsm.View, r *f
 			// pools.
 			return nil
 		}
-		l.plan = rebalancePlan{r.Task.ID, r.Handled, placement.Rebalance(view, l.freeBytes, r.Roles)}
+		l.plan = rebalancePlan{r.Task.ID, r.Handled, l.planRebalance(view, r)}
 	}
-	next := r.Handled - l.plan.first
+	next, limit := r.Handled-l.plan.first, maxPromotions
+	if r.IsAutomatic {
+		limit = maxAutomaticPromotions
+	}
 	switch isLast := r.Handled >= r.Total || next >= int64(len(l.plan.shifts)); {
 	case isLast && isIdle:
 		return finish
-	case isLast, r.Roles && l.promotions >= maxPromotions, !r.Roles && (!isIdle || l.moves >= maxMoves):
+	case isLast, r.Roles && l.promotions >= limit, !r.Roles && (!isIdle || l.moves >= maxMoves):
 		return nil
 	}
 	shift := l.plan.shifts[next]
+	if r.IsAutomatic && !l.isStillHarmless(view, shift) {
+		l.plan = rebalancePlan{} // The next round plans again.
+		return nil
+	}
 	c := &fsm.AdvanceRebalance{Task: r.Task.ID, Handled: r.Handled, Share: shift.Share.ID, Replica: shift.Replica, Part: cairn.TaskID(newID())}
 	if r.Roles {
 		c.Skip = l.queryObstacle(ctx, view, shift)
@@ -81,6 +88,13 @@ func (l *limiter) nextRebalanceCommand(ctx context.Context, view *fsm.View, r *f
 		}
 	}
 	return c
+}
+
+func (l *limiter) planRebalance(view *fsm.View, r *fsm.Rebalance) []placement.Change {
+	if r.IsAutomatic {
+		return l.planAutomaticRebalance(view)
+	}
+	return placement.Rebalance(view, l.freeBytes, r.Roles)
 }
 
 // queryObstacle returns why the target of a promotion cannot take over, or "".

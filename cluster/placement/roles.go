@@ -31,7 +31,20 @@ type route struct {
 // replicas than its source node. This restores a node's load after it was drained or down. Each
 // share changes at most once.
 func BalanceRoles(v *fsm.View) []RoleChange {
-	return selectBalancingPromotions(collectPossiblePromotions(v))
+	return BalanceRolesAmong(v, func(share *cairn.Share) (fit []*cairn.Replica) {
+		for _, c := range policy.Candidates(v, share) {
+			if c.IsFit() {
+				fit = append(fit, c.Row)
+			}
+		}
+		return fit
+	})
+}
+
+// BalanceRolesAmong is like BalanceRoles, but promotes only the standbys that targets returns. All
+// shares count towards the load of their nodes.
+func BalanceRolesAmong(v *fsm.View, targets func(*cairn.Share) []*cairn.Replica) []RoleChange {
+	return selectBalancingPromotions(collectPossiblePromotions(v, targets))
 }
 
 func selectBalancingPromotions(activeCounts map[cairn.NodeID]int, routes []route) (changes []RoleChange) {
@@ -74,9 +87,9 @@ func (r *route) hasPromotionLeft(done map[cairn.ShareID]bool) bool {
 	return len(r.changes) > 0
 }
 
-// collectPossiblePromotions counts each node's active replicas, and finds the standbys that could
-// take over now. It skips draining nodes, which the drain logic handles.
-func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, routes []route) {
+// collectPossiblePromotions counts each node's active replicas after the running promotions, and finds
+// the targets that could take over now. It skips draining nodes, which the drain logic handles.
+func collectPossiblePromotions(v *fsm.View, targets func(*cairn.Share) []*cairn.Replica) (activeCounts map[cairn.NodeID]int, routes []route) {
 	activeCounts = make(map[cairn.NodeID]int)
 	at := make(map[[2]cairn.NodeID]int)
 	for share := range v.Shares("") {
@@ -84,12 +97,17 @@ func collectPossiblePromotions(v *fsm.View) (activeCounts map[cairn.NodeID]int, 
 		if share.Deleted() || active == nil {
 			continue
 		}
-		activeCounts[active.Node]++
-		if !canMoveReplica(v, share, active) || v.Node(active.Node).Draining {
+		if task := v.RunningPromotion(share.ID); task != nil {
+			activeCounts[cmp.Or(v.Replica(task.Replica), active).Node]++
 			continue
 		}
-		for r := range v.ReplicasOf(share.ID) {
-			if r.ID == active.ID || !canMoveReplica(v, share, r) || !policy.NewCandidate(v, r).IsFit() {
+		activeCounts[active.Node]++
+		standbys := targets(share)
+		if len(standbys) == 0 || !canMoveReplica(v, share, active) || v.Node(active.Node).Draining {
+			continue
+		}
+		for _, r := range standbys {
+			if !canMoveReplica(v, share, r) {
 				continue
 			}
 			key := [2]cairn.NodeID{active.Node, r.Node}

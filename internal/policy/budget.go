@@ -19,12 +19,14 @@ type history struct {
 }
 
 func (p Roles) historyOf(share *cairn.Share) history {
-	h := history{all: share.RoleFailures, now: p.Now, window: cmp.Or(p.Window, p.scaled(BudgetWindow)), budget: Budget}
+	h := history{all: share.RoleFailures, now: p.Now, window: p.window(), budget: Budget}
 	if p.View.CommandVersion() < fsm.RoleFailuresVersion {
 		h.all, h.budget = inferRoleFailures(p.View, share), inferredBudget
 	}
 	return h
 }
+
+func (p Roles) window() time.Duration { return cmp.Or(p.Window, p.scaled(BudgetWindow)) }
 
 // inferredBudget is what a share with two replicas can reach, because each has one inferred failure.
 const inferredBudget = 2

@@ -40,6 +40,7 @@ type Choice struct {
 	Loss, Downtime time.Duration
 
 	isHandover bool // A fault of the active replica is the trigger.
+	isDrain    bool
 }
 
 func (c Choice) waits(cause, text string) Choice {
@@ -49,7 +50,7 @@ func (c Choice) waits(cause, text string) Choice {
 
 // Promotion returns the command for the planned promotion of To.
 func (c Choice) Promotion(task cairn.TaskID) *fsm.PromoteShare {
-	return &fsm.PromoteShare{Share: c.To.Row.Share, Replica: c.To.Row.ID, Task: task, IsHandover: c.isHandover}
+	return &fsm.PromoteShare{Share: c.To.Row.Share, Replica: c.To.Row.ID, Task: task, IsHandover: c.isHandover, IsDrain: c.isDrain}
 }
 
 // Rank sorts the candidates of one share, the best first. It is the only chooser: its callers differ

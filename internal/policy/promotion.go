@@ -121,7 +121,8 @@ func CanDrainTo(v *fsm.View, c Candidate) bool {
 // Drain chooses a standby for a share whose node is draining. Its lag does not matter, because the
 // promotion first brings it up to date.
 func (p Roles) Drain(share *cairn.Share, standbys []Candidate) Choice {
-	c, ready := Choice{Trigger: TriggerDraining}, improvements(p.View, share, standbys, fitness.Draining)
+	c := Choice{Trigger: TriggerDraining, isDrain: p.View.CommandVersion() >= fsm.DisplacementVersion}
+	ready := improvements(p.View, share, standbys, fitness.Draining)
 	if len(ready) == 0 {
 		return c.waits(causeNoCandidate, causeNoCandidate+": "+Describe(standbys, "is also draining"))
 	}

@@ -27,6 +27,11 @@ func newRolesCluster(t *testing.T, kind cairn.ShareType) *rolesCluster {
 }
 
 func newRolesClusterAt(t *testing.T, kind cairn.ShareType, version uint32) *rolesCluster {
+	return newRolesClusterWith(t, kind, version, nil)
+}
+
+// newRolesClusterWith lets edit, which may be nil, change the command that creates the share.
+func newRolesClusterWith(t *testing.T, kind cairn.ShareType, version uint32, edit func(*fsm.CreateFencedShare)) *rolesCluster {
 	c := &rolesCluster{T: t, Machine: fsm.New(), now: time.Unix(1e9, 0), latency: make(map[cairn.PoolID]cairn.DiskLatency)}
 	c.apply(&fsm.InitCluster{
 		Cluster: cairn.Cluster{ID: "c", Name: "test", CAFingerprint: strings.Repeat("0", 64)},
@@ -41,7 +46,7 @@ func newRolesClusterAt(t *testing.T, kind cairn.ShareType, version uint32) *role
 		pool := cairn.Pool{
 			ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "dir", Total: 1 << 40, OverSubscriptionPercent: 100,
 			Capabilities: []cairn.Capability{cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapReplicate, cairn.CapSnapshot},
-			Protocols:    []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolNFS},
+			Protocols:    []cairn.Protocol{cairn.ProtocolISCSI, cairn.ProtocolNBD, cairn.ProtocolNFS},
 		}
 		c.apply(&fsm.RegisterNode{Node: cairn.Node{ID: id, Name: string(id), Address: "a", CommandVersion: version}}, &fsm.RegisterPools{Node: id, Pools: []cairn.Pool{pool}})
 		c.latency[pool.ID] = cairn.DiskLatency{Typical: time.Millisecond}
@@ -52,6 +57,11 @@ func newRolesClusterAt(t *testing.T, kind cairn.ShareType, version uint32) *role
 		create.Share.Format, create.Share.Protocol = cairn.FormatBlock, cairn.ProtocolNBD
 	} else if kind.Failover == cairn.FailoverAuto {
 		command = &fsm.CreateFencedShare{Create: create, Address: "10.0.0.9/24"}
+	}
+	if edit != nil {
+		fenced := &fsm.CreateFencedShare{Create: create}
+		edit(fenced)
+		command = fenced
 	}
 	kind.Name, kind.Format = "t", create.Share.Format
 	c.apply(&fsm.CreateType{Type: kind}, command)

@@ -25,6 +25,13 @@ const (
 	BudgetWindow = 5 * time.Minute
 	RetryDelay   = 30 * time.Second
 
+	// A displaced volume returns to a pool that has been steady for BudgetWindow. Each further failure
+	// of its replica there within relapseWindow multiplies that time by relapseFactor.
+	relapseWindow = 24 * time.Hour
+	relapseFactor = 4
+	// rebalanceCooldown is how long no volume returns after a rebalance has failed or was cancelled.
+	rebalanceCooldown = time.Hour
+
 	// maxAvoidableLoss is how many writes a share may lose in order to leave a node that still runs,
 	// or to a standby that is out of sync if its type has no max_rpo.
 	maxAvoidableLoss = time.Minute

@@ -27,7 +27,8 @@ func (s *clusterService) StartRebalance(ctx context.Context, req *pb.StartRebala
 		return nil, err
 	}
 	response := &pb.StartRebalanceResponse{}
-	if _, isRetry := v.Request(req.GetMutation().GetToken()); v.Rebalance() == nil {
+	_, isRetry := v.Request(req.GetMutation().GetToken())
+	if running := v.Rebalance(); running == nil || running.IsAutomatic {
 		if response.Shifts = s.planRebalanceMoves(v, req.GetRoles()); len(response.Shifts) == 0 && !isRetry {
 			return response, nil
 		}

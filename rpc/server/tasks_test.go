@@ -199,6 +199,17 @@ func TestRebalanceTaskIsHiddenFromMembers(t *testing.T) {
 	}
 }
 
+// TestRebalanceDoesNotJoinAutomaticOne checks that an operator gets the plan for all shares, which is
+// empty here, instead of the leader's task for a few volumes.
+func TestRebalanceDoesNotJoinAutomaticOne(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.mustApply(&fsm.StartRebalance{Task: cairn.TaskID(testID(1)), Roles: true, Total: 1, IsAutomatic: true})
+	started, err := c.adminClient("n1").Cluster().StartRebalance(t.Context(), &pb.StartRebalanceRequest{Roles: true})
+	if err != nil || started.GetTask() != nil {
+		t.Errorf("StartRebalance() = %v, %v; want no task", started, err)
+	}
+}
+
 // TestTaskOutlivesItsShare checks that a task still reports its share's name after the share is
 // deleted.
 func TestTaskOutlivesItsShare(t *testing.T) {

@@ -181,6 +181,7 @@ var allowedSpecValues = map[string][]string{
 var volumeSpecs = map[string]func(key, value string) error{
 	"multiattach":        enumValidator("true", "false"),
 	"reattach":           enumValidator("auto", "manual"),
+	cairn.SpecRebalance:  enumValidator(cairn.RebalanceAuto, cairn.RebalanceAttached, cairn.RebalanceManual),
 	cairn.SpecMinCopies:  func(string, string) error { return nil }, // The state machine checks it with the other specs.
 	cairn.SpecSectorSize: enumValidator(strconv.Itoa(cairn.DefaultSectorSize), strconv.Itoa(cairn.LargeSectorSize)),
 	cairn.SpecOperations: checkRateLimitSpec,

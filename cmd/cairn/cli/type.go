@@ -58,6 +58,7 @@ Types for volumes (--format block) also take:
   replication_type=sync            a write waits for all replicas that are in sync; a failover loses nothing
   min_copies=N                     with sync: hosts wait while fewer replicas are in sync (default 2)
   reattach=auto                    attachments stay after a failover
+  rebalance=manual                 with sync: roles do not return after an outage; attached: they do with any NBD client
   sector_size=4096                 logical sector size of new volumes (default 512); it never changes
   total_iops_sec, total_bytes_sec  limits for all hosts of a volume together, enforced over NBD
   consumer=front-end               passes these limits to each host, also over iSCSI; the host must enforce them`,

@@ -56,7 +56,7 @@ func isSetting(key string) bool {
 		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
 	}
 	return slices.Contains(RateSpecs(), key) ||
-		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecDefaultReplicas, cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecRebalance, cairn.SpecDefaultReplicas, cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
 }
 
 // ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
