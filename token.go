@@ -35,4 +35,6 @@ type JoinToken struct {
 	CreatedAt int64
 	// Rejoin is true if the token is for an existing member that lost its data directory.
 	Rejoin bool `since:"3"`
+	// IsWitness is true if a witness has consumed the token.
+	IsWitness bool `json:",omitzero" since:"11"`
 }

@@ -23,6 +23,7 @@ func (n *Node) Announce(ctx context.Context, node cairn.Node, pools []cairn.Pool
 	}
 	// The leader adds the incarnation, because only it knows whether all members can decode one.
 	node.ID, node.Name, node.Address, node.Incarnation = n.identity.Node, n.identity.Name, n.config.Advertise, 0
+	node.IsWitness = n.identity.IsWitness
 	if node.CommandVersion == 0 {
 		node.CommandVersion = fsm.CurrentVersion
 	}
@@ -136,6 +137,13 @@ func (n *Node) handleNodeRegistration(ctx context.Context, from identity.Subject
 	if err != nil {
 		return 0, err
 	}
+	if from.Kind == identity.SubjectWitness {
+		release, err := t.prepareForWitness(ctx, sender)
+		if err != nil {
+			return 0, err
+		}
+		defer release()
+	}
 	// Hold the liveness lock until the node is both registered and eligible for leases again.
 	// Otherwise it could be marked down between those two steps.
 	if err := t.admitMachine(ctx, from, request.GetProcess()); err != nil {
@@ -176,6 +184,9 @@ func (n *Node) authorizeCommand(sender cairn.NodeID, data []byte) (fsm.Meta, fsm
 	meta, command, err := fsm.Decode(data)
 	if err != nil {
 		return meta, nil, fmt.Errorf("command: %w: %w", err, cairn.ErrInvalid)
+	}
+	if n.View().IsWitness(sender) && !isWitnessCommand(command) {
+		return meta, nil, fmt.Errorf("node %s: is a witness, and may not send %T: %w", sender, command, cairn.ErrDenied)
 	}
 	// Check the sender's clock, so that a single node with a wrong clock cannot purge shares from
 	// the recycle bin.

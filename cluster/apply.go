@@ -122,9 +122,9 @@ func (n *Node) callLeaderWithRetry(ctx context.Context, call func(cairn.NodeID) 
 	for {
 		changed := n.engine.LeaderChanged()
 		var err error
-		if leader, _ := n.engine.Leader(); leader == "" {
+		if leader, _ := n.Leader(); leader == "" {
 			err = n.noLeaderError()
-		} else if err = call(cairn.NodeID(leader)); err == nil || !errors.Is(err, consensus.ErrNotLeader) && !errors.Is(err, cairn.ErrUnavailable) {
+		} else if err = call(leader); err == nil || !errors.Is(err, consensus.ErrNotLeader) && !errors.Is(err, cairn.ErrUnavailable) {
 			return err
 		}
 		if errors.Is(err, consensus.ErrNotLeader) {

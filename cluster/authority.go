@@ -103,20 +103,34 @@ func (n *Node) distributeCA(ctx context.Context, next *identity.Authority, adopt
 	if err != nil {
 		return nil, err
 	}
+	var storage, witnesses []cairn.NodeID
 	for node := range n.View().Nodes() {
-		if !node.Lost {
-			nodes = append(nodes, node.ID)
+		switch {
+		case node.Lost:
+		case node.IsWitness:
+			witnesses = append(witnesses, node.ID)
+		default:
+			storage = append(storage, node.ID)
 		}
 	}
+	nodes = slices.Concat(storage, witnesses)
 	request := &peerv1.TakeAuthorityRequest{CertificatePem: certificate, KeyPem: key, Adopt: adopt}
 	// Check that all nodes are reachable before sending the CA's private key. Otherwise a failed
 	// rotation would leave the key on some of the nodes.
 	if err := n.forAllNodes(nodes, func(id cairn.NodeID) error { _, err := n.peers.readyConn(ctx, id); return err }); err != nil {
 		return nil, err
 	}
-	return nodes, n.forAllNodes(nodes, func(id cairn.NodeID) error {
+	if err := n.sendCA(ctx, storage, request); err != nil {
+		return nil, err
+	}
+	// The witness comes last, because it requests its certificate from the leader's new issuer.
+	return nodes, n.sendCA(ctx, witnesses, &peerv1.TakeAuthorityRequest{CertificatePem: certificate, Adopt: adopt})
+}
+
+func (n *Node) sendCA(ctx context.Context, nodes []cairn.NodeID, request *peerv1.TakeAuthorityRequest) error {
+	return n.forAllNodes(nodes, func(id cairn.NodeID) error {
 		if id == n.identity.Node {
-			return n.installNextCA(request)
+			return n.installNextCA(ctx, request)
 		}
 		conn, err := n.peers.readyConn(ctx, id)
 		if err != nil {
@@ -147,9 +161,9 @@ func (n *Node) forAllNodes(nodes []cairn.NodeID, do func(cairn.NodeID) error) er
 
 // TakeAuthority implements peerv1.PeerServiceServer.
 func (s *peerServer) TakeAuthority(ctx context.Context, request *peerv1.TakeAuthorityRequest) (*peerv1.TakeAuthorityResponse, error) {
-	_, err := s.authorizeMember(ctx)
+	err := s.authorizeStorageNode(ctx)
 	if err == nil {
-		err = s.node.installNextCA(request)
+		err = s.node.installNextCA(ctx, request)
 	}
 	if err != nil {
 		return nil, errorToStatus(err)
@@ -159,7 +173,7 @@ func (s *peerServer) TakeAuthority(ctx context.Context, request *peerv1.TakeAuth
 
 // installNextCA stores and trusts the next CA. On request, it also switches this node to a
 // certificate from that CA.
-func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
+func (n *Node) installNextCA(ctx context.Context, request *peerv1.TakeAuthorityRequest) error {
 	next, err := identity.ParseAuthority(request.GetCertificatePem(), request.GetKeyPem())
 	if err != nil {
 		return err
@@ -170,6 +184,9 @@ func (n *Node) installNextCA(request *peerv1.TakeAuthorityRequest) error {
 	}
 	if err := n.identity.TrustSuccessorCA(next); err != nil || !request.GetAdopt() {
 		return err
+	}
+	if n.identity.IsWitness {
+		return n.requestCertificateFrom(ctx, next)
 	}
 	return n.identity.RenewWithSuccessorCA(n.certificateHosts(), n.config.Now())
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -18,17 +19,18 @@ import (
 const maxVoters = 5
 
 // These are the keys in the metadata of an autopilot server.
-const zoneKey, stateKey = "zone", "state"
+const zoneKey, stateKey, witnessKey = "zone", "state", "witness"
 
 // voterCandidate holds the properties of a server that planVoterChanges considers.
 type voterCandidate struct {
-	id       raft.ServerID
-	zone     string
-	isVoter  bool
-	isLeader bool
-	isDown   bool // committed as down, although a new leader may still count it as healthy
-	healthy  bool // the server is healthy, or has not been unhealthy long enough to be replaced
-	stable   bool // the server has been healthy long enough to be promoted
+	id        raft.ServerID
+	zone      string
+	isVoter   bool
+	isLeader  bool
+	isWitness bool
+	isDown    bool // committed as down, although a new leader may still count it as healthy
+	healthy   bool // the server is healthy, or has not been unhealthy long enough to be replaced
+	stable    bool // the server has been healthy long enough to be promoted
 }
 
 // planVoterChanges returns the servers to promote to voters and the voters to demote.
@@ -37,7 +39,8 @@ type voterCandidate struct {
 // three. Two voters are the exception: like one, they tolerate no failure, but every acknowledged
 // write is on two disks. A failed voter is replaced if a healthy server is available. Otherwise it
 // stays, so that a failure never shrinks the quorum and the voter can return. The voters are
-// spread over the zones as evenly as the servers allow.
+// spread over the zones as evenly as the servers allow. Where the zones permit either, a storage node
+// votes rather than the witness.
 func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID) {
 	slices.SortStableFunc(servers, func(a, b voterCandidate) int { return cmp.Compare(a.id, b.id) })
 	var failed, healthy, waiting []voterCandidate
@@ -51,12 +54,13 @@ func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID
 			waiting = append(waiting, s)
 		}
 	}
-	want := targetVoterCount(len(healthy) + len(failed) + len(waiting))
+	usable := slices.Concat(healthy, failed, waiting)
+	want := targetVoterCount(len(usable), slices.ContainsFunc(usable, func(s voterCandidate) bool { return s.isWitness }))
 	inZone := make(map[string]int)
 	for _, s := range healthy {
 		inZone[s.zone]++
 	}
-	byZone := func(a, b voterCandidate) int { return inZone[a.zone] - inZone[b.zone] }
+	byZone := func(a, b voterCandidate) int { return a.cost(inZone) - b.cost(inZone) }
 	nextVoter := func() voterCandidate { return slices.MinFunc(waiting, byZone) }
 	spareVoter := func() voterCandidate {
 		if i := slices.IndexFunc(healthy, func(s voterCandidate) bool { return s.isDown && !s.isLeader }); i >= 0 {
@@ -91,7 +95,7 @@ func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID
 	// Exchange one voter at a time. Autopilot applies only the promotion, and the next plan demotes
 	// the surplus voter.
 	if len(promote)+len(demote) == 0 && len(waiting) > 0 && len(healthy) > 1 {
-		if in, out := nextVoter(), spareVoter(); byZone(out, in) > 1 {
+		if in, out := nextVoter(), spareVoter(); byZone(out, in) > 2 || out.isWitness && out.zone == in.zone {
 			addVoter(in)
 			removeVoter(out)
 		}
@@ -99,8 +103,18 @@ func planVoterChanges(servers []voterCandidate) (promote, demote []raft.ServerID
 	return promote, demote
 }
 
-func targetVoterCount(servers int) int {
+// cost ranks a server as a voter: each voter in its zone adds 2, and being the witness adds 1.
+func (s voterCandidate) cost(inZone map[string]int) int {
+	if s.isWitness {
+		return 2*inZone[s.zone] + 1
+	}
+	return 2 * inZone[s.zone]
+}
+
+func targetVoterCount(servers int, hasWitness bool) int {
 	switch {
+	case servers == 2 && hasWitness: // The witness could not continue alone, but its failure would stop both.
+		return 1
 	case servers >= maxVoters:
 		return maxVoters
 	case servers > 2 && servers%2 == 0:
@@ -159,7 +173,7 @@ func (v autopilotDelegate) KnownServers() map[raft.ServerID]*autopilot.Server {
 		servers[raftID(node.ID)] = &autopilot.Server{
 			ID: raftID(node.ID), Name: node.Name, Address: raftAddress(node.ID, node.Address), NodeStatus: status,
 			RaftVersion: raft.ProtocolVersionMax, IsLeader: node.ID == v.term.node.identity.Node,
-			Meta: map[string]string{zoneKey: node.Zone, stateKey: string(node.State)},
+			Meta: map[string]string{zoneKey: node.Zone, stateKey: string(node.State), witnessKey: strconv.FormatBool(node.IsWitness)},
 		}
 	}
 	return servers
@@ -183,7 +197,7 @@ func (promoter) CalculatePromotionsAndDemotions(config *autopilot.Config, state 
 		servers = append(servers, voterCandidate{
 			id: id, zone: s.Server.Meta[zoneKey], isVoter: s.HasVotingRights(), isLeader: s.State == autopilot.RaftLeader,
 			healthy: s.Health.Healthy || now.Sub(s.Health.StableSince) < failAfter, stable: s.Health.IsStable(now, stabilization),
-			isDown: s.Server.Meta[stateKey] == string(cairn.NodeDown),
+			isDown: s.Server.Meta[stateKey] == string(cairn.NodeDown), isWitness: s.Server.Meta[witnessKey] == "true",
 		})
 	}
 	changes.Promotions, changes.Demotions = planVoterChanges(servers)

@@ -93,7 +93,7 @@ func ReadBackup(in io.Reader) (*Backup, error) {
 // FetchBackup downloads a backup from the local server at address. It authenticates with the node
 // certificate in dataDir.
 func FetchBackup(ctx context.Context, dataDir, address string) (data []byte, err error) {
-	id, err := LoadIdentity(dataDir)
+	id, err := loadStorageIdentity(dataDir)
 	if err != nil {
 		return nil, err
 	}

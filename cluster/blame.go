@@ -21,6 +21,7 @@ type networkJudge struct {
 	alive    stopwatches[cairn.NodeID] // how long each node has been running
 	verdicts stopwatches[verdictChange]
 	unfit    stopwatches[cairn.NodeID] // how long each voter has been fitter than the leader
+	stranded stopwatches[cairn.NodeID] // how long each node that only the witness reaches has been needed more
 }
 
 // verdictChange says how the verdict on a node differs from its row.
@@ -46,6 +47,7 @@ func (s stopwatches[K]) hasLasted(key K, holds bool, now, limit time.Duration) b
 
 func (t *term) judgeNetwork(ctx context.Context) {
 	j := &networkJudge{term: t, alive: stopwatches[cairn.NodeID]{}, verdicts: stopwatches[verdictChange]{}, unfit: stopwatches[cairn.NodeID]{}}
+	j.stranded = stopwatches[cairn.NodeID]{}
 	j.isSuccessor = time.Since(t.raft.LastContact()) < t.node.config.Timing.Lease.TTL
 	runEvery(ctx, t.node.config.Timing.Heartbeat, func() {
 		graph := j.observe()
@@ -128,5 +130,8 @@ func (j *networkJudge) stepDownIfUnfit(ctx context.Context, graph reach.Graph, i
 	fitter := slices.DeleteFunc(voters, func(id cairn.NodeID) bool {
 		return !j.unfit.hasLasted(id, slices.Contains(successors, id), n.config.Clock(), ttl/2)
 	})
+	if j.relayLeadershipIfStranded(ctx, fitter) {
+		return
+	}
 	j.stepDown(ctx, fitter, isBlamed, "another voter reaches nodes that it does not")
 }

@@ -29,6 +29,8 @@ type JoinConfig struct {
 	Dial Dial
 	// Version is the newest command version that the node supports. 0 means fsm.CurrentVersion.
 	Version uint32
+	// IsWitness makes the machine the cluster's witness, in place of a former one.
+	IsWitness bool
 }
 
 // Join makes this machine a node of the token's cluster. It verifies that a member presents the
@@ -61,13 +63,20 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 	}
 	failed := []error{fmt.Errorf("join: no member answers: %w", cairn.ErrUnavailable)}
 	for _, address := range token.Addresses {
-		response, err := sendJoinRequest(ctx, c.Dial, address, &peerv1.JoinRequest{
+		request := &peerv1.JoinRequest{
 			TokenId: string(token.ID), Secret: token.Secret, CertificateRequest: candidate.Request, WallTime: c.Now().UnixNano(), CommandVersion: cmp.Or(c.Version, fsm.CurrentVersion),
 			Name: chosenName,
-		}, token.Fingerprint)
+		}
+		if c.IsWitness {
+			request.CertificateRequest, request.WitnessCertificateRequest = nil, candidate.Request
+		}
+		response, err := sendJoinRequest(ctx, c.Dial, address, request, token.Fingerprint)
 		if err != nil {
 			failed = append(failed, fmt.Errorf("%s: %w", address, err))
 			continue
+		}
+		if c.IsWitness && !response.GetSupportsWitness() {
+			return nil, fmt.Errorf("join: the cluster's leader runs an older version of Cairn that knows no witness; upgrade all nodes first: %w", cairn.ErrUpgrade)
 		}
 		if err := errorFromPB(response.GetRefused()); err != nil {
 			return nil, err
@@ -76,6 +85,7 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 		if err != nil {
 			return nil, err
 		}
+		grant.IsWitness = c.IsWitness
 		return candidate.Accept(grant)
 	}
 	return nil, combineJoinErrors(failed)

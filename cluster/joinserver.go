@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -72,20 +73,32 @@ func (s *joinServer) Join(ctx context.Context, request *peerv1.JoinRequest) (*pe
 // admitJoiner consumes the token and signs the joining machine's key, on the leader. The token is
 // consumed through the Raft log, so exactly one of two racing machines wins. A rejection is
 // returned in the response; an error means that nothing was decided.
-func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*peerv1.JoinResponse, error) {
+func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (response *peerv1.JoinResponse, _ error) {
+	defer func() {
+		if response != nil {
+			response.SupportsWitness = true
+		}
+	}()
+	if n.identity.IsWitness {
+		return nil, n.notLeaderError()
+	}
+	csr, isWitness := request.GetCertificateRequest(), len(request.GetWitnessCertificateRequest()) > 0
+	if isWitness {
+		csr = request.GetWitnessCertificateRequest()
+	}
 	if err := n.checkClockSkew(request.GetWallTime()); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	if err := n.checkJoinerVersion(request.GetCommandVersion()); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
-	keyHash, err := identity.KeyHash(request.GetCertificateRequest())
+	keyHash, err := identity.KeyHash(csr)
 	if err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	consume := &fsm.ConsumeJoinToken{
 		ID: cairn.TokenID(request.GetTokenId()), SecretHash: identity.SecretHash(request.GetSecret()), KeyHash: keyHash,
-		Name: request.GetName(),
+		Name: request.GetName(), IsWitness: isWitness,
 	}
 	// Validate the token with a dry run first, so that a client without a valid token cannot cause
 	// a write to every node's log.
@@ -96,7 +109,7 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
 	// The joining machine chooses the fields, and an older node would stop at one that it does not know.
-	if err := n.checkNodesKnow(consume); err != nil {
+	if err := cmp.Or(n.checkNodesKnow(consume), n.checkWitnessCanJoin(ctx, consume)); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
 	}
 	command := fsm.Encode(n.internalCommandMeta(), consume)
@@ -115,7 +128,7 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (*p
 		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
 	n.config.Logger.Info("node: joins", "node", result.ID)
-	return n.newJoinResponse(cairn.NodeID(result.ID), request.GetCertificateRequest())
+	return n.newJoinResponse(cairn.NodeID(result.ID), csr, isWitness)
 }
 
 // ensureRemovedFromRaft returns an error unless a Raft configuration without the node is committed.
@@ -146,14 +159,14 @@ func (n *Node) checkJoinerVersion(joiner uint32) error {
 }
 
 // newJoinResponse signs the node's certificate and returns it with the cluster's keys and the
-// node's former pools.
-func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte) (*peerv1.JoinResponse, error) {
+// node's former pools. A witness gets only the key of gossip.
+func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte, isWitness bool) (*peerv1.JoinResponse, error) {
 	now, view := n.config.Now(), n.View()
-	var incarnation int64
+	subject := memberSubject(node, isWitness)
 	if row := view.Node(node); row != nil {
-		incarnation = row.Incarnation
+		subject.Incarnation = row.Incarnation
 	}
-	der, err := n.identity.Issuer().SignNode(csr, node, incarnation, now)
+	der, err := n.signMember(csr, subject)
 	if err != nil {
 		return nil, err
 	}
@@ -166,20 +179,23 @@ func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte) (*peerv1.JoinRespo
 	if cluster == nil {
 		return nil, fmt.Errorf("cluster: is not initialised yet: %w", cairn.ErrUnavailable)
 	}
-	return &peerv1.JoinResponse{
-		Certificate: der, AuthorityCertificatePem: certPEM, AuthorityKeyPem: keyPEM,
-		GossipKey: n.identity.GossipKey, ClusterKey: n.identity.ClusterKey, Patience: uint32(n.identity.Patience),
+	response := &peerv1.JoinResponse{
+		Certificate: der, AuthorityCertificatePem: certPEM, GossipKey: n.identity.GossipKey, Patience: uint32(n.identity.Patience),
 		Cluster: &peerv1.ClusterInfo{
 			Id: string(cluster.ID), Name: cluster.Name, CaFingerprint: cluster.CAFingerprint, CreatedAt: cluster.CreatedAt,
 		},
 		PeerAddresses: n.memberAddresses(), WallTime: now.UnixNano(), RegisterPools: pools,
-	}, nil
+	}
+	if !isWitness {
+		response.AuthorityKeyPem, response.ClusterKey = keyPEM, n.identity.ClusterKey
+	}
+	return response, nil
 }
 
-// memberAddresses returns the cluster addresses of all nodes, starting with this node's.
+// memberAddresses returns the cluster addresses of all storage nodes, starting with this node's.
 func (n *Node) memberAddresses() []string {
 	addresses := []string{n.config.Advertise}
-	for node := range n.View().Nodes() {
+	for node := range n.View().StorageNodes() {
 		if node.ID != n.identity.Node {
 			addresses = append(addresses, node.Address)
 		}

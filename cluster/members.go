@@ -206,7 +206,9 @@ func (n *Node) watchMembers() {
 }
 
 func (n *Node) subject() identity.Subject {
-	return identity.Subject{Kind: identity.SubjectNode, Name: string(n.identity.Node), Incarnation: n.identity.Incarnation()}
+	subject := memberSubject(n.identity.Node, n.identity.IsWitness)
+	subject.Incarnation = n.identity.Incarnation()
+	return subject
 }
 
 func (n *Node) removedError() error {
@@ -234,8 +236,23 @@ func (n *Node) notLeaderError() error {
 
 // TransferLeadership transfers leadership to the given voter, or to the most up-to-date one if to
 // is "". It returns cairn.ErrUnavailable if this node is not the leader or the target did not take
-// over. After a failed transfer, this node still leads or an election follows.
+// over. After a failed transfer, this node still leads or an election follows. The target is never
+// the witness.
 func (n *Node) TransferLeadership(ctx context.Context, to cairn.NodeID) error {
+	switch view := n.View(); {
+	case view.IsWitness(to):
+		return fmt.Errorf("node %s: is a witness, so it cannot lead: %w", n.nodeName(to), cairn.ErrPrecondition)
+	case to == "" && view.Witness() != nil && n.engine.Leading(): // Raft might choose the witness.
+		successors := n.respondingStorageVoters()
+		if len(successors) == 0 {
+			return fmt.Errorf("leadership: no other storage node votes and responds: %w", cairn.ErrUnavailable)
+		}
+		to = successors[0]
+	}
+	return n.transferLeadership(ctx, to)
+}
+
+func (n *Node) transferLeadership(ctx context.Context, to cairn.NodeID) error {
 	ctx, cancel := withDefaultTimeout(ctx, n.config.Timing.Call)
 	defer cancel()
 	if !n.engine.Leading() {

@@ -132,7 +132,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 func (n *Node) consensusConfig() consensus.Config {
 	return consensus.Config{
 		Dir: filepath.Join(n.config.DataDir, "raft"), ID: raft.ServerID(n.identity.Node),
-		Streams: n.raftPort.newStreamLayer, Machine: n.machine, IsUnfit: n.isBlamed,
+		Streams: n.raftPort.newStreamLayer, Machine: n.machine, IsUnfit: n.isBlamed, IsWitness: n.identity.IsWitness,
 		Timing: n.config.Timing.Raft, Clock: n.config.Clock, Middleware: n.config.Middleware, Logger: n.config.Logger,
 	}
 }
@@ -205,11 +205,15 @@ func (n *Node) HasEmptyLog() bool {
 func (n *Node) View() *fsm.View { return n.machine.View() }
 
 // IsLeader reports whether this node believes that it is the leader.
-func (n *Node) IsLeader() bool { return n.engine.Leading() }
+func (n *Node) IsLeader() bool { return !n.identity.IsWitness && n.engine.Leading() }
 
-// Leader returns the ID and address of the known leader, or empty strings if there is none.
+// Leader returns the ID and address of the known leader, or empty strings if there is none. A
+// witness does not count: it serves no request, and is about to hand the leadership over.
 func (n *Node) Leader() (cairn.NodeID, string) {
 	id, address := n.engine.Leader()
+	if n.View().IsWitness(cairn.NodeID(id)) {
+		return "", ""
+	}
 	_, hostPort := splitRaftAddress(address)
 	return cairn.NodeID(id), hostPort
 }

@@ -27,10 +27,14 @@ type peerServer struct {
 	node *Node
 }
 
-// Caller returns the ID of the calling node, taken from the connection's certificate.
+// Caller returns the ID of the calling node, taken from the connection's certificate. It rejects a
+// witness.
 func Caller(ctx context.Context) (cairn.NodeID, error) {
 	subject, err := callerSubject(ctx)
-	return cairn.NodeID(subject.Name), err
+	if err != nil {
+		return "", err
+	}
+	return subject.Node()
 }
 
 func callerSubject(ctx context.Context) (identity.Subject, error) {
@@ -44,7 +48,7 @@ func callerSubject(ctx context.Context) (identity.Subject, error) {
 	}
 	subject, err := identity.PeerOf(info.State)
 	if err == nil {
-		_, err = subject.Node()
+		_, err = subject.Member()
 	}
 	return subject, err
 }
@@ -56,6 +60,15 @@ func (s *peerServer) authorizeMember(ctx context.Context) (cairn.NodeID, error) 
 		return "", err
 	}
 	return cairn.NodeID(from.Name), s.checkMembership(from)
+}
+
+// authorizeStorageNode is like authorizeMember for the calls that carry keys.
+func (s *peerServer) authorizeStorageNode(ctx context.Context) error {
+	if _, err := Caller(ctx); err != nil {
+		return err
+	}
+	_, err := s.authorizeMember(ctx)
+	return err
 }
 
 func (s *peerServer) checkMembership(from identity.Subject) error {
@@ -175,7 +188,7 @@ func (s *peerServer) Announce(ctx context.Context, request *peerv1.AnnounceReque
 
 // Admit implements peerv1.PeerServiceServer.
 func (s *peerServer) Admit(ctx context.Context, request *peerv1.AdmitRequest) (*peerv1.AdmitResponse, error) {
-	if _, err := s.authorizeMember(ctx); err != nil {
+	if err := s.authorizeStorageNode(ctx); err != nil {
 		return nil, errorToStatus(err)
 	}
 	response, err := s.node.admitJoiner(ctx, request.GetRequest())
@@ -197,7 +210,7 @@ func (s *peerServer) RenewCertificate(ctx context.Context, request *peerv1.Renew
 	if err != nil {
 		return nil, errorToStatus(err)
 	}
-	der, err := s.node.identity.Issuer().SignNode(request.GetCertificateRequest(), cairn.NodeID(from.Name), from.Incarnation, s.node.config.Now())
+	der, err := s.node.signMember(request.GetCertificateRequest(), from)
 	if err != nil {
 		return nil, errorToStatus(err)
 	}

@@ -35,7 +35,7 @@ type Recovery struct {
 // NewRecovery opens a node's data directory. It returns cairn.ErrInUse while the node's server
 // runs.
 func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
-	id, err := LoadIdentity(dataDir)
+	id, err := loadStorageIdentity(dataDir)
 	if err != nil {
 		return nil, err
 	}
@@ -146,6 +146,8 @@ func (r *Recovery) checkRecoveryIsSafe(members []probedMember) error {
 			return fmt.Errorf("node %s: may still run, because %s accepts connections; switch it off, or start its server if it is not lost: %w: %w", m.Name, m.Address, m.probeErr, cairn.ErrPrecondition)
 		case responds && m.hello.GetLeaderId() != "":
 			return fmt.Errorf("node %s: has a leader, so the cluster has a quorum; start this node as usual: %w", m.Name, cairn.ErrPrecondition)
+		case responds && r.hasOlderLogThan(m.hello) && m.IsWitness:
+			return fmt.Errorf("node %s: has decisions that this node lacks, but is a witness; to give them up, stop it and add --lost %[1]s: %w", m.Name, cairn.ErrPrecondition)
 		case responds && r.hasOlderLogThan(m.hello):
 			return fmt.Errorf("node %s: has decisions that this node lacks; recover the cluster there: %w", m.Name, cairn.ErrPrecondition)
 		case m.isVoter && !responds && !m.lost:

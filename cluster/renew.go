@@ -24,6 +24,9 @@ const (
 // hosts change. It checks at startup, daily and after SetHosts. It polls for a certificate that is
 // out of date, because the wall clock can jump at any time.
 func (n *Node) runCertRenewal() {
+	if n.identity.IsWitness { // Its certificate names no host, and lasts as long as the CA.
+		return
+	}
 	next, poll := time.NewTimer(0), time.NewTicker(validityInterval)
 	defer next.Stop()
 	defer poll.Stop()

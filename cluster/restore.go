@@ -51,6 +51,9 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if node == nil {
 		return fmt.Errorf("node %s: is not in the backup; it has: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrNotFound)
 	}
+	if node.IsWitness {
+		return fmt.Errorf("node %s: is a witness; restore as one of: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrInvalid)
+	}
 	// Compute the generation number (incarnation) of the node's new data directory with the state
 	// machine's formula, so that both agree.
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
@@ -74,9 +77,9 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	})
 }
 
-// Nodes returns the names of the nodes in the backup.
+// Nodes returns the names of the storage nodes in the backup.
 func (r *Restore) Nodes() (names []string) {
-	for node := range r.Backup.View().Nodes() {
+	for node := range r.Backup.View().StorageNodes() {
 		names = append(names, node.Name)
 	}
 	return names

@@ -71,7 +71,8 @@ func (t *term) unheardMajority(silence time.Duration) []cairn.NodeID {
 
 // mayBeOwnFault reports whether a node's silence may be the fault of the leader or of their link.
 // The leader then delays marking it down, to give itself time to step down. A dead node responds to
-// no peer, so its failover is not delayed.
+// no peer, so its failover is not delayed. Neither is that of a node that only the witness reaches,
+// because the witness cannot lead.
 func (t *term) mayBeOwnFault(id cairn.NodeID) bool {
 	ttl, silence := t.node.config.Timing.Lease.TTL, t.silence(id)
 	if silence < ttl || silence > 4*ttl || !t.mayStepDown() {
@@ -79,7 +80,7 @@ func (t *term) mayBeOwnFault(id cairn.NodeID) bool {
 	}
 	return t.unheardMajority(ttl) != nil || slices.ContainsFunc(t.node.voterIDs(), func(voter cairn.NodeID) bool {
 		report, age, _ := t.reports.latestReport(voter)
-		return voter != t.node.identity.Node && slices.ContainsFunc(report.links, func(l reach.Link) bool {
+		return voter != t.node.identity.Node && !t.node.View().IsWitness(voter) && slices.ContainsFunc(report.links, func(l reach.Link) bool {
 			// The voter has reached the node well after its last heartbeat.
 			return l.Peer == id && !l.IsBroken && l.SuccessAge < silence-age-ttl/4
 		})
@@ -92,7 +93,7 @@ func (t *term) stepDown(ctx context.Context, fitter []cairn.NodeID, mayResign bo
 	n := t.node
 	fitter = slices.DeleteFunc(fitter, func(id cairn.NodeID) bool {
 		report, _, _ := t.reports.latestReport(id)
-		return report.logError != ""
+		return report.logError != "" || n.View().IsWitness(id)
 	})
 	if len(fitter) == 0 || !t.mayStepDown() {
 		return

@@ -11,15 +11,16 @@ import (
 
 // MissingVoters returns how many of the nodes that are up should vote, but do not yet.
 func (s Status) MissingVoters() int {
-	voters, waiting := 0, 0
+	voters, waiting, hasWitness := 0, 0, false
 	for _, m := range s.Members {
+		hasWitness = hasWitness || m.Node.IsWitness && (m.Votes || m.isStaying())
 		if m.Votes {
 			voters++
 		} else if m.isStaying() {
 			waiting++
 		}
 	}
-	return max(0, targetVoterCount(voters+waiting)-voters)
+	return max(0, targetVoterCount(voters+waiting, hasWitness)-voters)
 }
 
 // HasQuorumAfterStop reports whether a majority of the voters remains without this node and the
@@ -67,7 +68,7 @@ func (n *Node) HandOverLeadership(ctx context.Context) error {
 		return nil
 	}
 	voters := slices.DeleteFunc(n.Status().remainingVoters(), func(m Member) bool {
-		return m.LogError != "" || m.Node.Network.IsBlamed || !n.engine.HasAcknowledged(raftID(m.Node.ID), n.config.Timing.Lease.TTL/2)
+		return m.Node.IsWitness || m.LogError != "" || m.Node.Network.IsBlamed || !n.engine.HasAcknowledged(raftID(m.Node.ID), n.config.Timing.Lease.TTL/2)
 	})
 	if len(voters) == 0 {
 		return nil

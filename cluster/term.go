@@ -80,6 +80,10 @@ func (n *Node) runLeaderLoops(ctx context.Context) {
 	if !n.retryWhileLeader(ctx, "leader: cannot start its term", n.engine.BeginTerm) || !n.retryWhileLeader(ctx, "leader: cannot initialise the cluster", n.initCluster) {
 		return
 	}
+	if n.identity.IsWitness {
+		n.handOverAsWitness(ctx)
+		return
+	}
 	n.config.Logger.Info("leader: this node leads the cluster", "node", n.identity.Name)
 	t := &term{
 		node: n, raft: n.engine.Raft(), leases: lease.NewTable(n.config.Timing.Lease, n.config.Clock, n.View().Index()),

@@ -22,7 +22,8 @@ type ConsumeJoinToken struct {
 	SecretHash []byte
 	KeyHash    []byte
 	// Name is the name that the machine has chosen, if the token was created without one.
-	Name string `since:"9"`
+	Name      string `since:"9"`
+	IsWitness bool   `since:"11"`
 }
 
 // DeleteJoinToken revokes a join token.
@@ -65,7 +66,7 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 	for _, other := range slices.Collect(tx.Tokens()) {
 		switch {
 		case row.Name == "" || other.Name != row.Name:
-		case row.Rejoin && (len(other.UsedBy) > 0 || other.ExpiresAt <= tx.meta.At):
+		case row.Rejoin && (len(other.UsedBy) > 0 || other.ExpiresAt <= tx.meta.At), tx.isTokenOfWitness(other):
 			removeRow(tx, tx.tokens, string(other.ID))
 		case len(other.UsedBy) > 0 || other.ExpiresAt > tx.meta.At:
 			return "", wrapf(cairn.ErrExists, "token for node %s: token %s is for that name; delete it first", row.Name, other.ID)
@@ -76,7 +77,7 @@ func (c *CreateJoinToken) apply(tx *Tx) (string, error) {
 		tx.markNodeLost(&lost)
 		putRow(tx, tx.nodes, &lost)
 	}
-	row.UsedBy, row.CreatedAt = nil, tx.meta.At
+	row.UsedBy, row.IsWitness, row.CreatedAt = nil, false, tx.meta.At
 	putRow(tx, tx.tokens, &row)
 	tx.emitEvent("token.created", "", tokenRef(&row), tokenNodeName(&row))
 	return string(row.ID), nil
@@ -94,21 +95,22 @@ func checkNodeMayJoin(tx *Tx, token *cairn.JoinToken, node *cairn.Node) error {
 		return nil
 	case node != nil:
 		return wrapf(cairn.ErrExists, "token for node %s: node identifier %s is taken", token.Name, token.Node)
-	case tx.NodeByName(token.Name) != nil:
+	case tx.hasStorageNode(token.Name):
 		return cairn.CauseNodeIsMember.Wrap(wrapf(cairn.ErrExists, "token for node %s: a node of that name is a member; if its data directory is lost, create a token for rejoining", token.Name),
 			token.Name)
 	}
 	return nil
 }
 
-// checkNodeNameIsFree returns an error if a member has the name, or if a token reserves it.
+// checkNodeNameIsFree returns an error if a member has the name, or if a token reserves it. The name of
+// the witness is free for its successor.
 func (tx *Tx) checkNodeNameIsFree(name string) error {
 	if err := cairn.CheckName("node", name); err != nil {
 		return err
 	}
-	isTaken := tx.NodeByName(name) != nil
+	isTaken := tx.hasStorageNode(name)
 	for token := range tx.Tokens() {
-		isTaken = isTaken || token.Name == name && (len(token.UsedBy) > 0 || token.ExpiresAt > tx.meta.At)
+		isTaken = isTaken || token.Name == name && !tx.isTokenOfWitness(token) && (len(token.UsedBy) > 0 || token.ExpiresAt > tx.meta.At)
 	}
 	if isTaken {
 		return wrapf(cairn.ErrExists, "node %s: a member or another join token has that name; join with another name, and the same token", name)
@@ -136,6 +138,9 @@ func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
 		if c.Name != "" && c.Name != token.Name {
 			return "", wrapf(cairn.ErrPrecondition, "join token: this machine has already used it as node %s; join with that name", token.Name)
 		}
+		if c.IsWitness != token.IsWitness { // Otherwise a witness could repeat its join to get the keys.
+			return "", wrapf(cairn.ErrPrecondition, "join token: this machine has already used it as %s; join in that role, or create a new token", roleName(token.IsWitness))
+		}
 		if node := tx.Node(token.Node); node != nil && node.Lost {
 			return "", wrapf(cairn.ErrPrecondition, "join token for node %s: is from before that node was declared lost; create a new one", token.Name)
 		}
@@ -146,12 +151,15 @@ func (c *ConsumeJoinToken) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "join token for node %s: has expired; create a new one", tokenNodeName(token))
 	}
 	row := *token
-	row.UsedBy = c.KeyHash
+	row.UsedBy, row.IsWitness = c.KeyHash, c.IsWitness
 	if row.Name == "" {
 		if err := tx.checkNodeNameIsFree(c.Name); err != nil {
 			return "", err
 		}
 		row.Name = c.Name
+	}
+	if err := tx.checkRoleOfJoiner(&row); err != nil {
+		return "", err
 	}
 	putRow(tx, tx.tokens, &row)
 	if token.Rejoin {

@@ -9,7 +9,8 @@ import (
 
 // RegisterNode records that a node has joined or restarted. It updates the node's addresses, zone,
 // labels and command version and marks it up, but keeps its other fields. Every new node
-// except the first needs a consumed join token with its ID and name.
+// except the first needs a consumed join token with its ID and name. A new witness replaces the
+// former one.
 type RegisterNode struct {
 	Node cairn.Node
 	// Forgot is the number of log entries that the node was missing at startup because its disk was
@@ -70,6 +71,9 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	row.State, row.Lost, row.DownAt = cairn.NodeUp, false, 0
 	old := tx.Node(row.ID)
 	if old == nil {
+		if former := tx.Witness(); row.IsWitness && former != nil {
+			tx.dropNode(former)
+		}
 		row.Draining, row.IsRetiring, row.JoinedAt = false, false, tx.meta.At
 		putRow(tx, tx.nodes, &row)
 		tx.emitEvent("node.joined", "", row.Ref(), row.Name, row.Address)
@@ -129,10 +133,12 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 		return wrapf(cairn.ErrInvalid, "node %s: address and command version are required", n.Name)
 	case tx.Cluster() == nil:
 		return wrapf(cairn.ErrPrecondition, "node %s: the cluster has not been initialised", n.Name)
-	case named != nil && named.ID != n.ID:
+	case named != nil && named.ID != n.ID && (!named.IsWitness || !n.IsWitness):
 		return wrapf(cairn.ErrExists, "node %s: another member has this name, with identifier %s", n.Name, named.ID)
 	case old != nil && old.Name != n.Name:
 		return wrapf(cairn.ErrInvalid, "node %s: its name is %s; to rename a node, join it as a new one", n.Name, old.Name)
+	case old != nil && old.IsWitness != n.IsWitness:
+		return wrapf(cairn.ErrInvalid, "node %s: is %s; to change that, remove it and join it as a new node", n.Name, roleName(old.IsWitness))
 	case old != nil && (old.Lost || n.Incarnation < old.Incarnation):
 		return wrapf(cairn.ErrDenied, "node %s: was declared lost or replaced; to join again it needs a new token and an empty data directory", n.Name)
 	case old == nil && tx.nodes.raw.len() > 0 && !tx.hasConsumedJoinToken(n):
@@ -141,10 +147,10 @@ func checkNode(tx *Tx, n *cairn.Node) error {
 	return tx.checkNodeTakesNoServiceAddress(n)
 }
 
-// hasConsumedJoinToken reports whether a join token with the node's ID and name has been consumed.
+// hasConsumedJoinToken reports whether a join token with the node's ID, name and role has been consumed.
 func (tx *Tx) hasConsumedJoinToken(n *cairn.Node) bool {
 	for token := range tx.Tokens() {
-		if token.Node == n.ID && token.Name == n.Name && len(token.UsedBy) > 0 {
+		if token.Node == n.ID && token.Name == n.Name && token.IsWitness == n.IsWitness && len(token.UsedBy) > 0 {
 			return true
 		}
 	}
@@ -266,6 +272,9 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 	if tx.nodes.raw.len() == 1 {
 		return "", wrapf(cairn.ErrPrecondition, "node %s: is the last node of the cluster", node.Name)
 	}
+	if !node.IsWitness && tx.Witness() != nil && tx.nodes.raw.len() == 2 {
+		return "", wrapf(cairn.ErrPrecondition, "node %s: is the last storage node of the cluster", node.Name)
+	}
 	unused := tx.purgeRecycledOnLostReplicas(tx.ReplicasOn(c.Node))
 	replicas := slices.Collect(tx.ReplicasOn(c.Node))
 	if !unused && !c.Force {
@@ -287,18 +296,23 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 			return "", err
 		}
 	}
-	for _, p := range slices.Collect(tx.PoolsOf(c.Node)) {
+	tx.dropNode(node)
+	return string(c.Node), nil
+}
+
+// dropNode removes a node that has no replicas, with its pools and join tokens.
+func (tx *Tx) dropNode(node *cairn.Node) {
+	for _, p := range slices.Collect(tx.PoolsOf(node.ID)) {
 		tx.removePool(p)
 	}
 	for _, t := range slices.Collect(tx.Tokens()) {
-		if t.Node == c.Node {
+		if t.Node == node.ID {
 			removeRow(tx, tx.tokens, string(t.ID))
 		}
 	}
-	tx.dropLoopFailures(c.Node)
-	removeRow(tx, tx.nodes, string(c.Node))
+	tx.dropLoopFailures(node.ID)
+	removeRow(tx, tx.nodes, string(node.ID))
 	tx.emitEvent("node.removed", "", node.Ref(), node.Name)
-	return string(c.Node), nil
 }
 
 // dropLostReplica removes a replica whose node or pool is being removed. It also removes the share

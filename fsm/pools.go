@@ -87,6 +87,8 @@ func checkPool(node *cairn.Node, p *cairn.Pool) error {
 	switch label := node.Name + "/" + p.Name; {
 	case p.Node != node.ID || p.ID != cairn.MakePoolID(node.ID, p.Name):
 		return wrapf(cairn.ErrInvalid, "pool %s: identifier %q and node %q do not match its name", label, p.ID, p.Node)
+	case node.IsWitness:
+		return wrapf(cairn.ErrPrecondition, "pool %s: its node is a witness, which stores no data", label)
 	case p.Driver == "":
 		return wrapf(cairn.ErrInvalid, "pool %s: driver is required", label)
 	case p.Total < 0:

@@ -258,6 +258,9 @@ func renderNode(n *cairn.Node) string {
 	if n.Draining {
 		text += " draining"
 	}
+	if n.IsWitness {
+		text += " witness"
+	}
 	if n.IsRetiring {
 		text += " retiring"
 	}

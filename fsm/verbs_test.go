@@ -33,14 +33,14 @@ var verbs = map[string]func(*story, *args) Command{
 		}}
 	},
 	"use-token": func(s *story, a *args) Command {
-		return &ConsumeJoinToken{cairn.TokenID(a.positionalArg(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key")), a.takeValue("name", "")}
+		return &ConsumeJoinToken{cairn.TokenID(a.positionalArg(0)), hashOf(a.takeValue("secret", "sesame")), hashOf(a.takeValue("key", "key")), a.takeValue("name", ""), a.hasFlag("witness")}
 	},
 	"delete-token": func(s *story, a *args) Command { return &DeleteJoinToken{cairn.TokenID(a.positionalArg(0))} },
 	"node": func(s *story, a *args) Command {
 		return &RegisterNode{Node: cairn.Node{
 			ID: cairn.NodeID(a.positionalArg(0)), Name: a.takeValue("name", a.positionalArg(0)), Address: a.takeValue("address", a.positionalArg(0)+":7451"),
 			HTTPAddress: a.positionalArg(0) + ":7452", Zone: a.takeValue("zone", ""), CommandVersion: uint32(a.parseSize(a.takeValue("version", "1"))),
-			Incarnation: a.takeInt("incarnation") * second,
+			Incarnation: a.takeInt("incarnation") * second, IsWitness: a.hasFlag("witness"),
 		}, Forgot: uint64(a.takeInt("forgot"))}
 	},
 	"duplicate": func(_ *story, a *args) Command {

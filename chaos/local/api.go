@@ -37,10 +37,11 @@ func (c *Cluster) ClientConfig(servers ...*Server) (client.Config, error) {
 	return cfg, nil
 }
 
+// runningServers omits the witness, which serves no client.
 func (c *Cluster) runningServers() []*Server {
 	var running []*Server
 	for _, s := range c.Servers() {
-		if s.Running() {
+		if s.Running() && !s.isWitness {
 			running = append(running, s)
 		}
 	}
@@ -137,7 +138,11 @@ func (c *Cluster) AwaitUp(ctx context.Context, s *Server) error {
 		if !s.Running() {
 			return false, Fatal(s.exitedError())
 		}
-		node, err := c.Node(ctx, s, s.Name)
+		via := s
+		if running := c.runningServers(); s.isWitness && len(running) > 0 {
+			via = running[0]
+		}
+		node, err := c.Node(ctx, via, s.Name)
 		return node.GetState() == "up" && node.GetRaftRole() != "", err
 	})
 }

@@ -191,6 +191,15 @@ func (c *Cluster) Join(ctx context.Context) (*Server, error) {
 	return s, c.addMember(ctx, s, false)
 }
 
+// JoinAsWitness makes a prepared server the cluster's witness, and starts it. Clients do not use it.
+func (c *Cluster) JoinAsWitness(ctx context.Context, s *Server) error {
+	s.isWitness = true
+	if err := s.writeConfig(c.config); err != nil {
+		return err
+	}
+	return c.addMember(ctx, s, false)
+}
+
 // Revive restarts a stopped server. It waits until the server is up and has caught up, and the
 // cluster has the expected number of voters.
 func (c *Cluster) Revive(ctx context.Context, s *Server) error {
@@ -250,7 +259,11 @@ func (c *Cluster) Token(ctx context.Context, name string) (string, error) {
 
 // Enrol joins a prepared server to the cluster with a token. It does not start the server.
 func (c *Cluster) Enrol(ctx context.Context, s *Server, token string) error {
-	return c.RunWithoutClientConfig(ctx, []byte(token), "node", "join", "-", "--config", s.File)
+	args := []string{"node", "join", "-", "--config", s.File}
+	if s.isWitness {
+		args = append(args, "--witness")
+	}
+	return c.RunWithoutClientConfig(ctx, []byte(token), args...)
 }
 
 // RunWithoutClientConfig runs a CLI command without a client configuration. It is for commands that

@@ -43,6 +43,7 @@ type Server struct {
 
 	zone        string // see Zone
 	hasDirPool  bool   // its pool is a directory although it serves NFS
+	isWitness   bool
 	executable  string
 	launcher    string                       // optional script that starts the process; see Config.Launcher
 	repository  string                       // backup section of the configuration; see AddRepository
@@ -105,6 +106,17 @@ gossip = %q
 http = %q
 zone = %q
 `, s.Name, s.DataDir(), s.Address(), net.JoinHostPort(s.Host, gossipPort), s.HTTPAddress(), s.Zone())
+	if !s.isWitness {
+		text += s.storageConfig(cfg)
+	}
+	if err := os.WriteFile(s.File, []byte(text), 0o600); err != nil {
+		return fmt.Errorf("server %s: %w", s.Name, err)
+	}
+	return nil
+}
+
+// storageConfig returns the sections that a witness lacks.
+func (s *Server) storageConfig(cfg Config) (text string) {
 	driver := cmp.Or(cfg.PoolDriver, "dir")
 	if s.NFSHost != "" {
 		text += fmt.Sprintf("[nfs]\nserver = \"ganesha\"\naddresses = [%q]\n", s.NFSHost)
@@ -123,10 +135,7 @@ zone = %q
 	if !cfg.FirstRelease {
 		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(cmp.Or(cfg.NBDHost, s.Host), nbdPort))
 	}
-	if err := os.WriteFile(s.File, []byte(text+cfg.ExtraConfig+s.repository), 0o600); err != nil {
-		return fmt.Errorf("server %s: %w", s.Name, err)
-	}
-	return nil
+	return text + cfg.ExtraConfig + s.repository
 }
 
 // Use selects the executable for the server's next start, as an upgrade does.

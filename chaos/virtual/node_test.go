@@ -78,6 +78,7 @@ type machine struct {
 	log         logTail     // recent log output of its processes
 	// isPoolMissing makes the next process start without the pool's disk.
 	isPoolMissing bool
+	isWitness     bool // must be set before the machine joins
 	// process is nil while the machine is down. Only the test goroutine replaces it, holding
 	// users.mu once users are running.
 	process *process
@@ -133,6 +134,10 @@ func (m *machine) startProcess() *process {
 	p.grpc = grpc.NewServer(replication.ServerOption(), grpc.Creds(p.member.ServerCredentials()),
 		// The keepalive policy matches that of package rpc/server.
 		grpc.KeepaliveEnforcementPolicy(keepalive.EnforcementPolicy{MinTime: 5 * time.Second, PermitWithoutStream: true}))
+	if m.isWitness { // Its actors exist only so that crash can close them.
+		p.runWitness(logger)
+		return p
+	}
 	p.core.Register(p.grpc)
 	p.running.Go(func() { _ = p.grpc.Serve(p.member.APIListener()) })
 	p.running.Go(func() { p.core.AcceptMirrors(ctx) })
@@ -147,6 +152,17 @@ func (m *machine) startProcess() *process {
 		p.running.Go(func() { p.runBackupDeletions(logger) })
 	}
 	return p
+}
+
+func (p *process) runWitness(logger *slog.Logger) {
+	p.member.RegisterPeer(p.grpc)
+	p.running.Go(func() { _ = p.grpc.Serve(p.member.APIListener()) })
+	p.running.Go(func() {
+		if err := p.core.RunWitness(p.ctx, func() cairn.Node { return cairn.Node{Zone: p.zone} }); err != nil {
+			logger.Error("the witness stops", "error", err)
+			p.failed.Store(true)
+		}
+	})
 }
 
 func (m *machine) ip() string { return fmt.Sprint("10.0.0.", m.number) }

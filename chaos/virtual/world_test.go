@@ -229,7 +229,7 @@ func (w *world) joinWithToken(m *machine, createToken createTokenFunc) bool {
 		if err != nil {
 			return false
 		}
-		_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: m.dir, Token: token, Hosts: []string{"10.0.0.1"}, Dial: m.dial})
+		_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: m.dir, Token: token, Hosts: []string{"10.0.0.1"}, Dial: m.dial, IsWitness: m.isWitness})
 		if err != nil && !errors.Is(err, cairn.ErrUnavailable) {
 			w.t.Fatal(err)
 		}
@@ -249,7 +249,8 @@ func (w *world) waitForVoters() bool {
 				votes++
 			}
 		}
-		return votes == min(len(w.machines), 5) && len(slices.Collect(p.member.View().Pools())) >= len(w.machines)
+		storage := slices.DeleteFunc(slices.Clone(w.machines), func(m *machine) bool { return m.isWitness })
+		return votes == min(len(w.machines), 5) && len(slices.Collect(p.member.View().Pools())) >= len(storage)
 	})
 }
 

@@ -22,6 +22,8 @@ type Config struct {
 	Clock func() time.Duration
 	// IsUnfit, if set, reports whether other nodes should get a head start in an election.
 	IsUnfit func() bool
+	// IsWitness makes the node stand for election only against voters whose logs are older.
+	IsWitness bool
 	// Middleware, if set, wraps the log store for fault injection and measurement. The wrappers of
 	// package guard are applied on top of it.
 	Middleware func(raft.LogStore) raft.LogStore

@@ -109,7 +109,7 @@ func (e *Engine) startRaftInstance(bootstrap *raft.Configuration) error {
 		MsgpackUseNewTimeFormat: true,
 	})
 	i.transport = guard.NewTransport(wire, e.stores.disk, e.config.Timing.DiskLimit, i.ledger, e.rewind)
-	i.transport.Unfit = e.checkMayStand
+	i.transport.Unfit, i.transport.IsWitness = e.checkMayStand, e.config.IsWitness
 	cached, err := raft.NewLogCache(logCacheSize, e.stores.logs)
 	if err != nil {
 		return fmt.Errorf("raft: %w", err)

@@ -106,6 +106,9 @@ func (t *Transport) handleVoteRequest(rpc raft.RPC, from raft.RPCHeader, term ui
 			hasReport = t.rewind.ensurePositionReport(t, server)
 		}
 	}
+	if _, isPreVote := rpc.Command.(*raft.RequestPreVoteRequest); isPreVote && t.IsWitness {
+		t.awaitLeaderTimeout()
+	}
 	if hasReport && t.rewind.canVoteFor(term, last) {
 		t.inbox.deliverToRaft(rpc, nil)
 		return
@@ -123,6 +126,10 @@ func (t *Transport) RequestPreVote(id raft.ServerID, to raft.ServerAddress, requ
 	}
 	if err := t.checkMayRequestVote(id, to, request.Term, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}); err != nil {
 		return err
+	}
+	if t.IsWitness && !t.rewind.isPeerBehind(id, Point{Index: request.LastLogIndex, Term: request.LastLogTerm}) {
+		*response = raft.RequestPreVoteResponse{Term: request.Term}
+		return nil
 	}
 	return t.Inner.RequestPreVote(id, to, request, response)
 }

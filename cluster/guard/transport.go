@@ -39,6 +39,8 @@ type Transport struct {
 	// Unfit is an optional callback that returns an error while this node should not stand for
 	// election. Set it before calling Serve.
 	Unfit func() error
+	// IsWitness leaves an election to each peer that can win it. Set it before calling Serve.
+	IsWitness bool
 
 	disk   *Disk
 	limit  time.Duration

@@ -36,7 +36,7 @@ const (
 // Authority is the certificate authority (CA) of one cluster.
 type Authority struct {
 	Certificate *x509.Certificate
-	key         *ecdsa.PrivateKey
+	key         *ecdsa.PrivateKey // nil on a witness
 	// secret is the key from which console sessions and passwords are derived; see Identity.Secret.
 	// It is empty for a cluster's first CA.
 	secret []byte
@@ -83,7 +83,7 @@ func NewSuccessor(cluster string, now time.Time) (*Authority, error) {
 	return a, err
 }
 
-// ParseAuthority parses the output of EncodePEM.
+// ParseAuthority parses the output of EncodePEM. Without a key, the result can only verify.
 func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 	all, err := parseAuthorities(certPEM, keyPEM)
 	if err != nil {
@@ -94,10 +94,14 @@ func ParseAuthority(certPEM, keyPEM []byte) (*Authority, error) {
 
 // parseAuthorities parses the output of EncodeAuthorities. On success it returns at least one CA.
 func parseAuthorities(certPEM, keyPEM []byte) (all []*Authority, err error) {
+	hasKeys := len(keyPEM) > 0
 	for first := true; first || len(certPEM) > 0; first = false {
 		a := &Authority{}
 		if a.Certificate, certPEM, err = parseNextCertificate(certPEM); err != nil {
 			return nil, fmt.Errorf("certificate authority: %w", err)
+		}
+		if all = append(all, a); !hasKeys {
+			continue
 		}
 		if a.key, keyPEM, err = parseNextKey(keyPEM); err != nil {
 			return nil, fmt.Errorf("certificate authority: %w", err)
@@ -108,7 +112,6 @@ func parseAuthorities(certPEM, keyPEM []byte) (all []*Authority, err error) {
 		if block, rest := pem.Decode(keyPEM); block != nil && block.Type == pemSecret {
 			a.secret, keyPEM = block.Bytes, rest
 		}
-		all = append(all, a)
 	}
 	return all, nil
 }
@@ -116,6 +119,9 @@ func parseAuthorities(certPEM, keyPEM []byte) (all []*Authority, err error) {
 // EncodePEM returns the CA's certificate and its private key as PEM. The key is followed by the
 // CA's secret, if it has one.
 func (a *Authority) EncodePEM() (certPEM, keyPEM []byte, err error) {
+	if a.key == nil {
+		return EncodeCertificate(a.Certificate.Raw), nil, nil
+	}
 	keyPEM, err = encodeKey(a.key)
 	if err != nil {
 		return nil, nil, err
@@ -171,6 +177,9 @@ func (a *Authority) SignUser(csrDER []byte, user string, serial []byte, ttl time
 }
 
 func (a *Authority) signRequest(template *x509.Certificate, request *x509.CertificateRequest) ([]byte, error) {
+	if a.key == nil {
+		return nil, fmt.Errorf("certificate of %s: a witness cannot sign it: %w", template.Subject.CommonName, cairn.ErrUnavailable)
+	}
 	der, err := x509.CreateCertificate(rand.Reader, template, a.Certificate, request.PublicKey, a.key)
 	if err != nil {
 		return nil, fmt.Errorf("certificate of %s: %w", template.Subject.CommonName, err)

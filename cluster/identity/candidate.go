@@ -84,6 +84,7 @@ type Grant struct {
 	Patience      int
 	PeerAddresses []string
 	Pools         []cairn.Pool // pools that a rejoining node had before
+	IsWitness     bool         // SignerPEM and ClusterKey are then empty
 }
 
 // parseCAs parses the CAs that the cluster sent to the joining node.
@@ -106,12 +107,13 @@ func (c *Candidate) Accept(g Grant) (*Identity, error) {
 	if !slices.ContainsFunc(trusted.listCAs(), pinned) || g.Cluster.ID != c.Token.Cluster {
 		return nil, fmt.Errorf("join: the response is from a different cluster than the token: %w", cairn.ErrUnauthenticated)
 	}
-	if len(g.GossipKey) != KeyBytes || len(g.ClusterKey) != KeyBytes {
+	if len(g.GossipKey) != KeyBytes || len(g.ClusterKey) != KeyBytes && !g.IsWitness {
 		return nil, fmt.Errorf("join: the keys in the response have the wrong length: %w", cairn.ErrCorrupt)
 	}
 	i := &Identity{
 		Cluster: g.Cluster, Node: c.Token.Node, Name: c.Token.Name,
 		GossipKey: g.GossipKey, ClusterKey: g.ClusterKey, Patience: g.Patience, Peers: g.PeerAddresses, Pools: g.Pools,
+		IsWitness: g.IsWitness,
 	}
 	i.authorities.Store(trusted)
 	credential, err := i.verifyCredential(g.Certificate, c.keyPEM)

@@ -28,7 +28,7 @@ type Identity struct {
 	Node    cairn.NodeID
 	Name    string
 	// GossipKey encrypts gossip. ClusterKey derives secrets that every node must be able to
-	// compute, such as access passwords.
+	// compute, such as access passwords. A witness has no ClusterKey.
 	GossipKey  []byte
 	ClusterKey []byte
 	// Patience multiplies the timeouts with which nodes detect failures; 0 means 1. It is fixed
@@ -41,6 +41,8 @@ type Identity struct {
 	Peers []string
 	// Pools lists the pools that the node had before it lost its data directory and rejoined.
 	Pools []cairn.Pool
+	// IsWitness is true if the node has joined as a witness.
+	IsWitness bool
 
 	credential  atomic.Pointer[tls.Certificate]
 	authorities atomic.Pointer[trustedCAs]
@@ -203,8 +205,11 @@ func (i *Identity) verifyCredential(der, keyPEM []byte) (*tls.Certificate, error
 	if err != nil {
 		return nil, err
 	}
-	if node, err := subject.Node(); err != nil || node != i.Node {
+	if node, err := subject.Member(); err != nil || node != i.Node {
 		return nil, fmt.Errorf("node certificate: is for %s, want node/%s: %w", subject, i.Node, cairn.ErrCorrupt)
+	}
+	if err := i.checkKeysFitRole(subject, issuer); err != nil {
+		return nil, err
 	}
 	key, err := parseKey(keyPEM)
 	if err != nil {

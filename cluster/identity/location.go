@@ -33,6 +33,10 @@ func (i *Identity) StartAt(address, configured string, hosts []string) (Location
 	if last.Address == address {
 		return last, nil
 	}
+	if last.Address != "" && i.IsWitness { // It could not sign a certificate of the next incarnation.
+		return last, fmt.Errorf("node %s: is a witness, which cannot move from %s to %s; restore that address, or empty %s and join with a new token: %w",
+			i.Name, last.Address, address, i.dataDir, cairn.ErrPrecondition)
+	}
 	if last.Address != "" {
 		// After a crash the next start raises the incarnation again, which is harmless.
 		if err := i.raiseIncarnation(hosts); err != nil {

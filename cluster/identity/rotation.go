@@ -95,6 +95,9 @@ func (i *Identity) Secret() []byte {
 // TrustSuccessorCA stores next as the successor of the cluster's CA and starts trusting it. It
 // discards an earlier successor that never became the cluster's CA.
 func (i *Identity) TrustSuccessorCA(next *Authority) error {
+	if i.IsWitness != (next.key == nil) {
+		return fmt.Errorf("certificate authority: a storage node needs its key, and a witness must not get it: %w", cairn.ErrInvalid)
+	}
 	i.caFilesMu.Lock()
 	defer i.caFilesMu.Unlock()
 	if err := i.promoteSuccessorCAFiles(); err != nil {

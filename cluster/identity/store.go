@@ -19,7 +19,7 @@ const (
 	fileIdentity  = "identity.json" // node and cluster names, and the cluster's keys
 	fileLocation  = "location.json" // the address at which the node last started
 	fileCACert    = "ca.crt"
-	fileCAKey     = "ca.key"
+	fileCAKey     = "ca.key"    // empty on a witness
 	fileSuccessor = "ca.next"   // certificate and key of the successor CA during a rotation
 	fileNode      = "node.pem"  // the node's certificate and key
 	fileAdmin     = "admin.pem" // first administrator's certificate and key; only on the node that created the cluster
@@ -40,6 +40,7 @@ type identityRecord struct {
 	Founder    *cairn.User  `json:",omitempty"`
 	Peers      []string     `json:",omitempty"`
 	Pools      []cairn.Pool `json:",omitempty"`
+	IsWitness  bool         `json:",omitempty"`
 }
 
 // Load reads the identity in a data directory. It returns cairn.ErrNotFound if the node has neither
@@ -60,8 +61,9 @@ func Load(dataDir string) (*Identity, error) {
 	i := &Identity{
 		Cluster: r.Cluster, Node: r.Node, Name: r.Name,
 		GossipKey: r.GossipKey, ClusterKey: r.ClusterKey, Patience: r.Patience, Founder: r.Founder, Peers: r.Peers, Pools: r.Pools, dataDir: dataDir,
+		IsWitness: r.IsWitness,
 	}
-	if len(i.GossipKey) != KeyBytes || len(i.ClusterKey) != KeyBytes {
+	if len(i.GossipKey) != KeyBytes || len(i.ClusterKey) != KeyBytes && !r.IsWitness {
 		return nil, fmt.Errorf("%s: the keys have the wrong length: %w", filepath.Join(dir, fileIdentity), cairn.ErrCorrupt)
 	}
 	err = i.loadCertificates(dir)
@@ -214,6 +216,7 @@ func (i *Identity) writeIdentityFile(dir, fingerprint string) error {
 	data, err := json.MarshalIndent(identityRecord{
 		Cluster: cluster, Node: i.Node, Name: i.Name,
 		GossipKey: i.GossipKey, ClusterKey: i.ClusterKey, Patience: i.Patience, Founder: i.Founder, Peers: i.Peers, Pools: i.Pools,
+		IsWitness: i.IsWitness,
 	}, "", "\t")
 	if err != nil {
 		return fmt.Errorf("identity: %w", err)

@@ -11,15 +11,17 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// The two kinds of certificate subject.
+// The kinds of certificate subject. A witness has its own, so that it gets no right of a node unless
+// a check names it.
 const (
-	SubjectNode = "node"
-	SubjectUser = "user"
+	SubjectNode    = "node"
+	SubjectWitness = "witness"
+	SubjectUser    = "user"
 )
 
 // Subject is the node or user that a certificate identifies.
 type Subject struct {
-	Kind string // SubjectNode or SubjectUser
+	Kind string // SubjectNode, SubjectWitness or SubjectUser
 	Name string // node ID or user name
 	// Incarnation increases each time a node moves or is declared lost, so that its older
 	// certificates can be rejected.
@@ -37,12 +39,23 @@ func (s Subject) url() *url.URL {
 	return uri
 }
 
-// Node returns the subject's node ID, or cairn.ErrDenied if the subject is not a node.
+// Node returns the subject's node ID, or cairn.ErrDenied if the subject is not a storage node.
 func (s Subject) Node() (cairn.NodeID, error) {
 	if s.Kind != SubjectNode {
 		return "", fmt.Errorf("certificate of %s: only a node may do this: %w", s, cairn.ErrDenied)
 	}
 	return cairn.NodeID(s.Name), nil
+}
+
+// IsMember reports whether the subject is a storage node or a witness.
+func (s Subject) IsMember() bool { return s.Kind == SubjectNode || s.Kind == SubjectWitness }
+
+// Member is like Node, but also accepts a witness.
+func (s Subject) Member() (cairn.NodeID, error) {
+	if s.IsMember() {
+		return cairn.NodeID(s.Name), nil
+	}
+	return s.Node()
 }
 
 // SubjectOf returns the subject of a certificate whose chain has been verified. The certificate
@@ -53,7 +66,7 @@ func SubjectOf(certificate *x509.Certificate) (Subject, error) {
 	}
 	uri := certificate.URIs[0]
 	name := strings.TrimPrefix(uri.Path, "/")
-	if uri.Scheme != "cairn" || uri.Host != SubjectNode && uri.Host != SubjectUser || name == "" {
+	if uri.Scheme != "cairn" || uri.Host != SubjectNode && uri.Host != SubjectWitness && uri.Host != SubjectUser || name == "" {
 		return Subject{}, fmt.Errorf("certificate %q: %s is neither a node nor a user: %w", certificate.Subject.CommonName, uri, cairn.ErrUnauthenticated)
 	}
 	subject := Subject{Kind: uri.Host, Name: name}

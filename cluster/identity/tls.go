@@ -37,7 +37,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 			}
 			subject, err := PeerOf(state)
 			if err == nil && slices.Contains([]string{ProtocolRaft, ProtocolMirror, ProtocolProbe}, state.NegotiatedProtocol) {
-				_, err = subject.Node()
+				_, err = nodeOfPeer(subject, state.NegotiatedProtocol)
 			}
 			return err
 		},
@@ -90,7 +90,7 @@ func verifyNode(state tls.ConnectionState, roots *x509.CertPool, want cairn.Node
 	if err != nil {
 		return err
 	}
-	node, err := subject.Node()
+	node, err := nodeOfPeer(subject, state.NegotiatedProtocol)
 	if err != nil {
 		return err
 	}

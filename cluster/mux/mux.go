@@ -135,7 +135,7 @@ func (m *Mux) handshakeAndRoute(conn net.Conn) {
 		return
 	}
 	if limited, ok := conn.(pinner); ok {
-		if peer, err := identity.PeerOf(secure.ConnectionState()); err == nil && peer.Kind == identity.SubjectNode {
+		if peer, err := identity.PeerOf(secure.ConnectionState()); err == nil && peer.IsMember() {
 			limited.Pin()
 		}
 	}

@@ -144,13 +144,15 @@ func (n *Node) Run(ctx context.Context, beforeWake func()) error {
 		n.Waker.Run(ctx)
 		return nil
 	})
-	group.Go(func() error {
-		select {
-		case <-ctx.Done():
-			return nil
-		case err := <-n.Member.Stopped():
-			return err
-		}
-	})
+	group.Go(func() error { return n.awaitFatalError(ctx) })
 	return group.Wait()
+}
+
+func (n *Node) awaitFatalError(ctx context.Context) error {
+	select {
+	case <-ctx.Done():
+		return nil
+	case err := <-n.Member.Stopped():
+		return err
+	}
 }

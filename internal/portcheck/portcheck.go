@@ -146,7 +146,7 @@ func (c *Checker) updatePorts(ports map[string]*port, addresses map[string]strin
 
 // choosePeers returns the nodes that follow this one in a ring, which spreads the probes evenly.
 func (c *Checker) choosePeers() (peers []cairn.NodeID) {
-	for node := range c.View().Nodes() {
+	for node := range c.View().StorageNodes() {
 		if node.ID != c.Node && node.State == cairn.NodeUp && node.CommandVersion >= fsm.ServiceChecksVersion {
 			peers = append(peers, node.ID)
 		}

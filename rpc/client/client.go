@@ -11,6 +11,8 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/url"
+	"slices"
 	"strings"
 	"time"
 
@@ -117,17 +119,19 @@ func newTLSConfig(cfg Config) (*tls.Config, error) {
 	if !roots.AppendCertsFromPEM(cfg.CA) {
 		return nil, fmt.Errorf("client: ca contains no certificate: %w", cairn.ErrInvalid)
 	}
+	// Only commands on the witness's own machine talk to it.
+	isLocal := isOfKind(certificate.Leaf, "witness")
 	return &tls.Config{
 		MinVersion:   tls.VersionTLS13,
 		Certificates: []tls.Certificate{certificate},
 		NextProtos:   []string{"h2"},
 		// Only the host name check is skipped. VerifyConnection verifies the chain.
 		InsecureSkipVerify: true,
-		VerifyConnection:   func(state tls.ConnectionState) error { return verifyNodeCertificate(state, roots) },
+		VerifyConnection:   func(state tls.ConnectionState) error { return verifyNodeCertificate(state, roots, isLocal) },
 	}, nil
 }
 
-func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool) error {
+func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool, allowsWitness bool) error {
 	if len(state.PeerCertificates) == 0 {
 		return fmt.Errorf("server: has no certificate: %w", cairn.ErrUnauthenticated)
 	}
@@ -143,12 +147,17 @@ func verifyNodeCertificate(state tls.ConnectionState, roots *x509.CertPool) erro
 	if err != nil {
 		return fmt.Errorf("server: is not of this cluster, or its CA was replaced and an administrator has to give you a new client configuration: %w", err)
 	}
-	for _, uri := range leaf.URIs {
-		if uri.Scheme == "cairn" && uri.Host == "node" {
-			return nil
-		}
+	switch isWitness := isOfKind(leaf, "witness"); {
+	case isOfKind(leaf, "node"), isWitness && allowsWitness:
+		return nil
+	case isWitness:
+		return fmt.Errorf("server: is a witness, which serves no client; use the address of a storage node: %w", cairn.ErrUnavailable)
 	}
 	return fmt.Errorf("server: its certificate is not that of a node: %w", cairn.ErrUnauthenticated)
+}
+
+func isOfKind(certificate *x509.Certificate, kind string) bool {
+	return certificate != nil && slices.ContainsFunc(certificate.URIs, func(uri *url.URL) bool { return uri.Scheme == "cairn" && uri.Host == kind })
 }
 
 // Close closes the connection and cancels all calls in progress.

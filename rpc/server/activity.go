@@ -46,7 +46,7 @@ func (s *clusterService) GetActivity(ctx context.Context, req *pb.GetActivityReq
 		if query.Projects, err = who.selectProjects(req.GetProject()); err != nil {
 			return nil, err
 		}
-		for node := range v.Nodes() {
+		for node := range v.StorageNodes() {
 			nodes = append(nodes, node.ID)
 		}
 	}

@@ -57,7 +57,7 @@ func addressRangeNotes(v *fsm.View, r *cairn.AddressRange) []string {
 	network, _ := netip.ParsePrefix(r.CIDR) // Stored ranges are always valid.
 	var outside []string
 	for node := range v.NodesByName() {
-		if at, err := netip.ParseAddrPort(node.Address); err == nil && !network.Contains(at.Addr().Unmap()) {
+		if at, err := netip.ParseAddrPort(node.Address); err == nil && !node.IsWitness && !network.Contains(at.Addr().Unmap()) {
 			outside = append(outside, node.Name)
 		}
 	}

@@ -37,8 +37,9 @@ func OnBehalf(ctx context.Context, user, serial, address string) context.Context
 // claim is the identity that a caller presents, through a certificate, an API token or a front end
 // such as the web console.
 type claim struct {
-	node cairn.NodeID // set if the caller presented a node certificate
-	user string
+	node      cairn.NodeID // set if the caller presented a node certificate
+	isWitness bool         // set with node
+	user      string
 	// A user's claim has exactly one of the following three fields.
 	serial       string // serial number of the certificate, in lower-case hex
 	token        cairn.TokenID
@@ -108,6 +109,9 @@ func callerOf(ctx context.Context) *caller {
 // authenticateCall authenticates a call of any method. The API is for users, and the peer protocol
 // is for nodes.
 func (s *Server) authenticateCall(ctx context.Context) (context.Context, error) {
+	if err := s.checkWitnessLimits(ctx); err != nil {
+		return nil, err
+	}
 	if method, _ := grpc.Method(ctx); isPeerMethod(method) {
 		return s.authenticateNode(ctx)
 	}
@@ -290,8 +294,8 @@ func peerAddress(ctx context.Context) string {
 	return host
 }
 
-// claimFromCertificate parses the URI cairn://user/<name> or cairn://node/<id>. A certificate must
-// have exactly one such URI.
+// claimFromCertificate parses the URI cairn://user/<name>, cairn://node/<id> or
+// cairn://witness/<id>. A certificate must have exactly one such URI.
 func claimFromCertificate(cert *x509.Certificate) (claim, error) {
 	var names []*url.URL
 	for _, uri := range cert.URIs {
@@ -305,8 +309,8 @@ func claimFromCertificate(cert *x509.Certificate) (claim, error) {
 		case name == "" || strings.Contains(name, "/"):
 		case names[0].Host == "user":
 			return claim{user: name, serial: cert.SerialNumber.Text(16)}, nil
-		case names[0].Host == "node":
-			return claim{node: cairn.NodeID(name)}, nil
+		case names[0].Host == "node", names[0].Host == "witness":
+			return claim{node: cairn.NodeID(name), isWitness: names[0].Host == "witness"}, nil
 		}
 	}
 	return claim{}, fmt.Errorf("certificate: names neither a user nor a node of Cairn: %w", cairn.ErrUnauthenticated)

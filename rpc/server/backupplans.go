@@ -58,7 +58,7 @@ func (s *Server) parseInheritedBackupSchedule(ctx context.Context, in *pb.Backup
 	if err = checker.CheckRepository(ctx, s.cfg.Self, plan.Repository); err == nil {
 		return plan, nil
 	}
-	for node := range s.cfg.State.View().Nodes() {
+	for node := range s.cfg.State.View().StorageNodes() {
 		if node.ID != s.cfg.Self && node.State == cairn.NodeUp && checker.CheckRepository(ctx, node.ID, plan.Repository) == nil {
 			return plan, nil
 		}

@@ -59,13 +59,15 @@ func (s *clusterService) TransferLeadership(ctx context.Context, req *pb.Transfe
 		switch to = n.ID; {
 		case to == raft.Leader:
 			return &pb.TransferLeadershipResponse{Leader: n.Name}, nil
+		case n.IsWitness:
+			return nil, witnessError(n.Name, "cannot lead; choose a storage node")
 		case raft.raftRole(to) != "voter":
 			return nil, fmt.Errorf("node %s: is not a voter, so it cannot lead: %w", n.Name, cairn.ErrPrecondition)
 		case n.State != cairn.NodeUp:
 			return nil, fmt.Errorf("node %s: is %s, so it cannot lead: %w", n.Name, n.State, cairn.ErrPrecondition)
 		}
 	}
-	if to == "" && !slices.ContainsFunc(raft.Members, func(m Member) bool { return m.Voter && m.Node != raft.Leader }) {
+	if to == "" && !slices.ContainsFunc(raft.Members, func(m Member) bool { return m.Voter && m.Node != raft.Leader && !v.IsWitness(m.Node) }) {
 		return nil, fmt.Errorf("cluster: has no other voter that could lead: %w", cairn.ErrPrecondition)
 	}
 	if req.GetMutation().GetDryRun() {

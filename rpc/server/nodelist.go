@@ -19,7 +19,7 @@ func (s *Server) attachNodeList(ctx context.Context, req any, _ *grpc.UnaryServe
 		return response, err
 	}
 	var addresses []string
-	for node := range s.cfg.State.View().Nodes() {
+	for node := range s.cfg.State.View().StorageNodes() {
 		if node.Address != "" && len(addresses) < nodelist.MaxNodes {
 			addresses = append(addresses, node.Address)
 		}

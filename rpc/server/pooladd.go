@@ -38,6 +38,8 @@ func (s *poolService) AddPool(ctx context.Context, req *pb.AddPoolRequest) (*pb.
 	}
 	id, label, driver := cairn.MakePoolID(node.ID, name), node.Name+"/"+name, "dir"
 	switch {
+	case node.IsWitness:
+		return nil, witnessError(node.Name, "stores no data; choose a storage node")
 	case req.GetFormat() != (req.GetDevice() != ""):
 		return nil, fmt.Errorf("pool %s: device and format need each other; to use existing storage, set neither: %w", label, cairn.ErrInvalid)
 	case node.State != cairn.NodeUp:

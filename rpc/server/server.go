@@ -154,6 +154,7 @@ type SyncState struct {
 // Config holds the dependencies of a Server. All fields are required unless noted otherwise.
 type Config struct {
 	Self       cairn.NodeID
+	IsWitness  bool // limits the server to status calls from its own machine
 	State      State
 	Leadership Leadership
 	Membership Membership

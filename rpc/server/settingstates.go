@@ -28,6 +28,8 @@ func (s *settingService) readConfig(ctx context.Context, node *cairn.Node) nodeC
 	switch {
 	case s.cfg.Settings == nil:
 		return nodeConfig{node: node, err: fmt.Errorf("settings: this server cannot read them: %w", cairn.ErrNotSupported)}
+	case node.IsWitness:
+		return nodeConfig{node: node, err: witnessError(node.Name, "has no settings besides its file")}
 	case node.State == cairn.NodeDown && node.ID != s.cfg.Self:
 		return nodeConfig{node: node, err: fmt.Errorf("%s: is down, and applies the cluster's settings when it is back: %w", node.Ref(), cairn.ErrUnavailable)}
 	}
@@ -61,7 +63,7 @@ func (s *settingService) ListSettings(ctx context.Context, req *pb.ListSettingsR
 	if err != nil {
 		return nil, err
 	}
-	nodes := slices.Collect(v.NodesByName())
+	nodes := slices.DeleteFunc(slices.Collect(v.NodesByName()), func(n *cairn.Node) bool { return n.IsWitness })
 	configs := make([]nodeConfig, len(nodes))
 	var reading sync.WaitGroup
 	for i, node := range nodes {

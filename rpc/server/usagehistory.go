@@ -82,7 +82,7 @@ func (s *Server) clusterHistory(ctx context.Context, v *fsm.View) (*pb.GetHistor
 	}
 	var pools []*spaceSeries
 	var io []*historyQuery
-	for node := range v.Nodes() {
+	for node := range v.StorageNodes() {
 		pools, io = append(pools, nodeHistorySeries(v, node.ID)...), append(io, newIOQuery(node.ID, iostat.NodeSubject))
 	}
 	s.fetchHistory(ctx, v, slices.Concat(queriesOf(pools), io))

@@ -54,7 +54,7 @@ node from a partitioned one: power off the lost nodes first, and never start the
 		if err := recovery.ForceSingleVoter(nodes); err != nil {
 			return err
 		}
-		a.notef("start this node with: %s; then rejoin each lost node whose pools are intact, and remove the others with: cairn node remove NODE --force", a.startCommand(path))
+		a.notef("start this node with: %s; then rejoin each lost node whose pools are intact, and remove the others with: cairn node remove NODE --force", a.startCommand(path, false))
 		return nil
 	})
 	cmd.Flags().StringSliceVar(&lost, "lost", nil, "permanently lost `NODES`, separated by commas")

@@ -18,7 +18,7 @@ var nodeView = view[*pb.Node]{
 	columns: []Column[*pb.Node]{
 		{Header: "NAME", Cell: func(_ formatter, n *pb.Node) string { return n.GetName() }},
 		{Header: "STATE", Cell: func(_ formatter, n *pb.Node) string { return formatNodeState(n) }},
-		{Header: "ROLE", Cell: func(_ formatter, n *pb.Node) string { return n.GetRaftRole() }},
+		{Header: "ROLE", Cell: func(_ formatter, n *pb.Node) string { return formatNodeRole(n) }},
 		{Header: "ZONE", Cell: func(_ formatter, n *pb.Node) string { return n.GetZone() }},
 		{Header: "ADDRESS", Cell: func(_ formatter, n *pb.Node) string { return n.GetAddress() }},
 		{Header: "REPLICAS", Cell: func(_ formatter, n *pb.Node) string { return formatInt(n.GetReplicas()) }},
@@ -51,6 +51,16 @@ func formatNodeState(n *pb.Node) string {
 		state += ", maintenance"
 	}
 	return state
+}
+
+func formatNodeRole(n *pb.Node) string {
+	switch {
+	case !n.GetWitness():
+		return n.GetRaftRole()
+	case n.GetRaftRole() == "voter":
+		return "witness"
+	}
+	return "witness, non-voter"
 }
 
 var nodeArg = arg{"NODE", completeNodes}

@@ -30,12 +30,26 @@ func (a *App) hasServiceFor(config string) bool {
 // startServiceTimeout is longer than the unit's own timeout, so that systemd reports the cause.
 const startServiceTimeout = 4 * time.Minute
 
+// unitName returns the packaged unit for a node. That of a witness runs without privileges.
+func unitName(isWitness bool) string {
+	if isWitness {
+		return "cairn-witness"
+	}
+	return "cairn"
+}
+
 // startService enables and starts the packaged unit, and waits until the node serves.
-func (a *App) startService(ctx context.Context, config node.Config) error {
+func (a *App) startService(ctx context.Context, config node.Config, isWitness bool) error {
+	unit := unitName(isWitness)
 	ctx, cancel := context.WithTimeout(ctx, startServiceTimeout)
 	defer cancel()
-	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "systemctl", Args: []string{"enable", "--now", "--quiet", "cairn.service"}}); err != nil {
-		return fmt.Errorf("this machine is a member, but its server does not start: %w; see: journalctl -u cairn", err)
+	if isWitness { // No script has run if Cairn was installed from the archive.
+		if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "systemd-sysusers", Args: []string{"cairn.conf"}}); err != nil {
+			return fmt.Errorf("this machine is a member, but the user of its server cannot be created: %w", err)
+		}
+	}
+	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "systemctl", Args: []string{"enable", "--now", "--quiet", unit + ".service"}}); err != nil {
+		return fmt.Errorf("this machine is a member, but its server does not start: %w; see: journalctl -u %s", err, unit)
 	}
 	name, local, err := node.LocalRootConfig(config)
 	if err != nil {
@@ -56,15 +70,15 @@ func (a *App) startService(ctx context.Context, config node.Config) error {
 		select {
 		case <-time.After(200 * time.Millisecond):
 		case <-ctx.Done():
-			return fmt.Errorf("node %s: its server runs, but does not serve yet; see: cairn doctor, journalctl -u cairn: %w", name, ctx.Err())
+			return fmt.Errorf("node %s: its server runs, but does not serve yet; see: cairn doctor, journalctl -u %s: %w", name, unit, ctx.Err())
 		}
 	}
 }
 
 // startCommand returns the command that starts the server of a configuration file.
-func (a *App) startCommand(config string) string {
+func (a *App) startCommand(config string, isWitness bool) string {
 	if a.hasServiceFor(config) {
-		return "systemctl enable --now cairn"
+		return "systemctl enable --now " + unitName(isWitness)
 	}
 	return "cairn server --config " + shellQuote(config)
 }

@@ -17,7 +17,7 @@ func TestAdviceNamesSystemctlOnPackagedInstall(t *testing.T) {
 		"plain binary":          {false, packagedConfig, "cairn server --config " + packagedConfig},
 	} {
 		app := &App{isPackaged: test.isPackaged}
-		if got := app.startCommand(test.config); got != test.want {
+		if got := app.startCommand(test.config, false); got != test.want {
 			t.Errorf("%s: got %q, want %q", name, got, test.want)
 		}
 		if line := app.formatErrorForHost(errs.ErrNoServer); strings.Contains(line, "systemctl") != test.isPackaged {

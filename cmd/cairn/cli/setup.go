@@ -48,7 +48,7 @@ command.`
 // setupOptions holds the flags that cluster init and node join share.
 type setupOptions struct {
 	config, nodeName, address, poolPath string
-	start                               bool
+	start, isWitness                    bool
 }
 
 func (o *setupOptions) addFlags(cmd *cobra.Command) {
@@ -71,17 +71,22 @@ type setup struct {
 	name   string // the node's name, unless its token has one
 	text   []byte // the file to write; nil if the operator's file is used
 	start  bool
+
+	isWitness bool
 }
 
 // planSetup loads the operator's configuration, or chooses one. It changes nothing. tokenName and
 // peers come from the join token, and are empty for the first node.
 func (a *App) planSetup(ctx context.Context, o setupOptions, tokenName string, peers []string) (*setup, error) {
-	s := &setup{path: cmp.Or(o.config, a.machine.configPath), start: o.start}
+	s := &setup{path: cmp.Or(o.config, a.machine.configPath), start: o.start, isWitness: o.isWitness}
+	if o.isWitness && o.poolPath != "" {
+		return nil, usagef("--pool-path: a witness has no pool; omit the flag")
+	}
 	if s.path == "" {
 		return nil, usagef("--config is missing; give the server's configuration file")
 	}
 	if o.start && !a.hasServiceFor(s.path) {
-		return nil, usagef("--start: needs systemd, the package's unit and %s; omit it, and then run: %s", packagedConfig, a.startCommand(s.path))
+		return nil, usagef("--start: needs systemd, the package's unit and %s; omit it, and then run: %s", packagedConfig, a.startCommand(s.path, o.isWitness))
 	}
 	if o.nodeName != "" && tokenName != "" && o.nodeName != tokenName {
 		return nil, usagef("--node-name %s: the token is for node %s; omit the flag", o.nodeName, tokenName)
@@ -167,17 +172,12 @@ func (a *App) chooseConfig(ctx context.Context, s *setup, o setupOptions, peers 
 	} else if err != nil || address.IsUnspecified() {
 		return usagef("--address %q: want an IP address of this machine without a port, such as 10.0.0.1", o.address)
 	}
-	poolPath := cmp.Or(o.poolPath, a.machine.poolPath)
-	if !filepath.IsAbs(poolPath) {
-		return usagef("--pool-path %q: must be an absolute path", poolPath)
-	}
-	if err := newpool.CheckFirst(poolPath, a.machine.dataDir); err != nil {
-		return fmt.Errorf("--pool-path %w", err)
+	if s.text, err = a.newConfigText(s.name, address, o); err != nil {
+		return err
 	}
 	if err := cairn.CheckName("node", s.name); err != nil {
 		return err
 	}
-	s.text = node.FirstConfiguration(s.name, address, a.machine.dataDir, poolPath)
 	if s.config, err = node.ParseConfig(s.text); err != nil {
 		return err
 	}
@@ -187,6 +187,20 @@ func (a *App) chooseConfig(ctx context.Context, s *setup, o setupOptions, peers 
 		}
 	}
 	return nil
+}
+
+func (a *App) newConfigText(name string, address netip.Addr, o setupOptions) ([]byte, error) {
+	if o.isWitness {
+		return node.WitnessConfiguration(name, address, a.machine.dataDir), nil
+	}
+	poolPath := cmp.Or(o.poolPath, a.machine.poolPath)
+	if !filepath.IsAbs(poolPath) {
+		return nil, usagef("--pool-path %q: must be an absolute path", poolPath)
+	}
+	if err := newpool.CheckFirst(poolPath, a.machine.dataDir); err != nil {
+		return nil, fmt.Errorf("--pool-path %w", err)
+	}
+	return node.FirstConfiguration(name, address, a.machine.dataDir, poolPath), nil
 }
 
 // becomeMember calls enrol, which commits the node's identity, and then writes the configuration if
@@ -221,6 +235,10 @@ func (a *App) becomeMember(s *setup, enrol func() error) (err error) {
 	}
 	if err := file.commit(s.text); err != nil {
 		return err
+	}
+	if s.isWitness {
+		a.notef("wrote %s: witness %s at %s", s.path, s.name, s.config.Listen)
+		return nil
 	}
 	a.notef("wrote %s: node %s at %s, with pool data in %s", s.path, s.name, s.config.Listen, s.config.FirstPool)
 	return nil

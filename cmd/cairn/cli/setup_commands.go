@@ -20,15 +20,19 @@ func (a *App) newNodeJoinCmd() *cobra.Command {
 	var o setupOptions
 	cmd := &cobra.Command{
 		Use: "join TOKEN", Short: "Join this machine to a cluster with a token", Args: newArgsValidator([]arg{{name: "TOKEN"}}),
-		Example: "  cairn node join TOKEN --start\n  cairn node join - --config n2.toml < token",
+		Example: "  cairn node join TOKEN --start\n  cairn node join TOKEN --witness --start\n  cairn node join - --config n2.toml < token",
 		Long: `Join this machine to a cluster, with a token from cairn node token create. TOKEN is a secret that works once: "-" reads it
 from stdin, which keeps it out of the process list. Afterwards root can inspect the cluster from this machine; to change
 it from here, see cairn cluster admin.
+
+With --witness the machine only votes, so that two storage nodes survive the loss of either. It gets no pool and no keys,
+serves no client, and needs no root. A cluster has one witness: when the new one starts, it replaces the former one.
 
 ` + setupLong,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.joinCluster(cmd.Context(), o, args[0]) },
 	}
 	o.addFlags(cmd)
+	cmd.Flags().BoolVar(&o.isWitness, "witness", false, "join as the cluster's witness, which only votes")
 	return cmd
 }
 
@@ -49,10 +53,14 @@ func (a *App) joinCluster(ctx context.Context, o setupOptions, token string) err
 		return err
 	}
 	s.config.Name = s.name
+	join := node.Join
+	if o.isWitness {
+		join = node.JoinAsWitness
+	}
 	err = a.becomeMember(s, func() error {
 		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
 		defer cancel()
-		err := node.Join(ctx, s.config, token)
+		err := join(ctx, s.config, token)
 		if errors.Is(err, cairn.ErrExists) && strings.Contains(err.Error(), "join with another name") {
 			return &messageError{fmt.Sprintf("node %s: a member or another token has that name; repeat the command with --node-name NAME", s.name), cairn.ErrExists}
 		}
@@ -65,9 +73,9 @@ func (a *App) joinCluster(ctx context.Context, o setupOptions, token string) err
 		return err
 	}
 	if s.start {
-		return a.startService(ctx, s.config)
+		return a.startService(ctx, s.config, s.isWitness)
 	}
-	a.notef("this machine is now a member; start it with: %s", a.startCommand(s.path))
+	a.notef("this machine is now a member; start it with: %s", a.startCommand(s.path, s.isWitness))
 	return nil
 }
 
@@ -119,11 +127,11 @@ func (a *App) initCluster(ctx context.Context, o initOptions) error {
 func (a *App) startFirstNode(ctx context.Context, s *setup, adminFile string) error {
 	fmt.Fprintln(a.Stdout, adminFile)
 	if s.start {
-		if err := a.startService(ctx, s.config); err != nil {
+		if err := a.startService(ctx, s.config, s.isWitness); err != nil {
 			return err
 		}
 	} else {
-		a.notef("start the node with: %s", a.startCommand(s.path))
+		a.notef("start the node with: %s", a.startCommand(s.path, s.isWitness))
 	}
 	if path, err := a.clientConfigPath(&flags{}); err != nil || path != adminFile {
 		a.notef("use the cluster with: export CAIRN_CONFIG=%s", shellQuote(adminFile))

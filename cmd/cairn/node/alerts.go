@@ -68,7 +68,7 @@ func (n *Node) observeHealth(ctx context.Context, api *server.Server) *alerts.Ob
 	}
 	o.IsVoter = slices.ContainsFunc(status.Members, func(m server.Member) bool { return m.Node == self && m.Voter })
 	o.IsSpeaker = !slices.ContainsFunc(status.Members, func(m server.Member) bool {
-		return m.Answers && (m.Voter && !o.IsVoter || m.Voter == o.IsVoter && m.Node < self)
+		return m.Answers && !v.IsWitness(m.Node) && (m.Voter && !o.IsVoter || m.Voter == o.IsVoter && m.Node < self)
 	})
 	o.Health = sync.OnceValue(func() (h alerts.Health) {
 		h.Level, h.Conditions = api.ClusterHealth(v, status, o.HasQuorum)

@@ -56,7 +56,7 @@ func (n *Node) newConnectionTracker() *connections.Tracker {
 		Node: self, Networks: n.clientNetworks, File: filepath.Join(n.config.DataDir, "connections.json"),
 		TimeoutScale: n.member.Identity().Patience,
 		Peers: func() (peers []cairn.NodeID) {
-			for node := range n.member.View().Nodes() {
+			for node := range n.member.View().StorageNodes() {
 				if node.ID != self && node.State == cairn.NodeUp && node.CommandVersion >= fsm.ConnectionsVersion {
 					peers = append(peers, node.ID)
 				}

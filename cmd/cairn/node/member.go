@@ -67,6 +67,18 @@ func InspectToken(text string) (name string, addresses []string, _ error) {
 // Join adds this machine to a cluster, using a join token that the cluster issued. An interrupted
 // join can be retried with the same token.
 func Join(ctx context.Context, config Config, text string) error {
+	return join(ctx, config, text, false)
+}
+
+// JoinAsWitness is like Join, but makes the machine the cluster's witness.
+func JoinAsWitness(ctx context.Context, config Config, text string) error {
+	if err := config.CheckForWitness(); err != nil {
+		return err
+	}
+	return join(ctx, config, text, true)
+}
+
+func join(ctx context.Context, config Config, text string, isWitness bool) error {
 	token, err := cluster.ParseToken(text)
 	if err != nil {
 		return err
@@ -80,12 +92,14 @@ func Join(ctx context.Context, config Config, text string) error {
 	if err := checkPoolOwners(config, token.Node); err != nil {
 		return err
 	}
-	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Name: config.Name, Hosts: config.Hosts()})
+	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Name: config.Name, Hosts: config.Hosts(), IsWitness: isWitness})
 	if !errors.Is(err, cairn.ErrExists) {
 		return err
 	}
 	id, loadErr := cluster.LoadIdentity(config.DataDir)
 	switch {
+	case loadErr == nil && id.Cluster.ID == token.Cluster && (isWitness != id.IsWitness || isWitness && id.Node != token.Node):
+		return fmt.Errorf("data directory %s: belongs to node %s; to join in its place, stop its server and delete the directory with its keys: %w", config.DataDir, id.Name, cairn.ErrExists)
 	case loadErr != nil || id.Node != token.Node || id.Cluster.ID != token.Cluster:
 		return err
 	case config.Name != "" && config.Name != id.Name:

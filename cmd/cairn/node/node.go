@@ -117,6 +117,13 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	n.audit = audit.Open(config.Log.Audit, n.logger)
 	n.live.Store(&config)
 	n.protocols.Store(&protocolSet{config: config})
+	if id.IsWitness {
+		if err := n.openWitness(ctx, id.Patience); err != nil {
+			n.audit.Close()
+			return nil, err
+		}
+		return n, nil
+	}
 	n.openSettings(id)
 	customCert, err := config.HTTPS.Load()
 	if err != nil {
@@ -263,18 +270,13 @@ func (n *Node) Member() *cluster.Node { return n.member }
 // Serve runs the server until a fatal error occurs, or until ctx is cancelled and the node has handed
 // its roles over.
 func (n *Node) Serve(ctx context.Context) error {
+	if n.member.Identity().IsWitness {
+		return n.serveWitness(ctx)
+	}
 	serving, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	group, serving := errgroup.WithContext(serving)
-	group.Go(func() error {
-		defer cancel()
-		select {
-		case <-ctx.Done():
-			cleanstop.Run(serving, n.member, n.logger)
-		case <-serving.Done():
-		}
-		return nil
-	})
+	group.Go(func() error { defer cancel(); n.handOverAtStop(ctx, serving); return nil })
 	// A graceful stop must not wait for streams, because the failover of the remaining shares waits for it.
 	context.AfterFunc(serving, n.console.Close)
 	context.AfterFunc(serving, n.endEventStreams)
@@ -320,6 +322,15 @@ func (n *Node) Serve(ctx context.Context) error {
 	grace, stop = context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 	defer stop()
 	return errors.Join(err, n.core.CloseReplicas(grace), n.traces.Close(grace), n.closeOtherServers(), n.member.Close(), n.pools.Current().Close())
+}
+
+// handOverAtStop hands the node's roles over when stop ends, unless serving has ended first.
+func (n *Node) handOverAtStop(stop, serving context.Context) {
+	select {
+	case <-stop.Done():
+		cleanstop.Run(serving, n.member, n.logger)
+	case <-serving.Done():
+	}
 }
 
 // closeAfterFailedOpen releases the resources that Open acquired before it failed.

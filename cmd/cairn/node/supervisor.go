@@ -21,10 +21,13 @@ import (
 // from hangups it calls read and reloads the configuration. It sends readiness, watchdog and stop
 // notifications to the supervisor.
 func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io.Writer, hangups <-chan os.Signal, read func() (Config, error), supervisor Supervisor) error {
-	defer runtime.KeepAlive(make([]byte, ballast))
+	var flusherErr error
+	if !IsWitness(config) { // A witness has little memory, and serves no I/O.
+		defer runtime.KeepAlive(make([]byte, ballast))
+		flusherErr = becomeIOFlusher(config)
+	}
 	level := new(slog.LevelVar)
 	logger := supervisor.newLogger(config.Log, out, level)
-	flusherErr := becomeIOFlusher(config)
 	n, err := Open(ctx, config, drivers, logger)
 	if err != nil {
 		return err

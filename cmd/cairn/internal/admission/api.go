@@ -85,7 +85,7 @@ func (c *userCredentials) ServerHandshake(raw net.Conn) (net.Conn, credentials.A
 	// rejected later.
 	subject, err := identity.PeerOf(secure.ConnectionState())
 	limited := unwrapLimitedConn(conn)
-	if limited == nil || err == nil && subject.Kind == identity.SubjectNode {
+	if limited == nil || err == nil && subject.IsMember() {
 		return conn, info, nil
 	}
 	name := subject.String()
