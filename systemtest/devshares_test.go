@@ -146,7 +146,9 @@ func TestDevServesMirroredShares(t *testing.T) {
 		c := startDevCloud(t)
 		c.useMirroredShareThroughManila() // Manila comes first, because any other use stores the type.
 		c.useDefaultTypeThroughManila()
+		c.usePairsThroughOpenStack()
 		c.useMirroredShareThroughCSI()
+		c.usePairsThroughCSI()
 		c.expectWarningsAboutLocalShare()
 	})
 }

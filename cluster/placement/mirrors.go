@@ -46,13 +46,22 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 		return notServedError(v, share.Protocol, t.PutsFilesOnVolume(), what, cairn.ErrPrecondition)
 	case len(nodes) == 2 && minCopies > 1: // With fewer replicas, the failure of either node would stop it.
 		advice += ", or use " + NamePairType(v, share) + ", which continues when either of two nodes fails"
-	case len(nodes) > minCopies, minCopies == 1:
+	case len(nodes) == 1 && minCopies == 1: // A restore or an import cannot request a number.
+		advice += ", or until then use a type with one replica, such as " + localTypeName(share.Format)
+	case len(nodes) > minCopies:
 		advice += ", or request fewer replicas"
 	default:
 		advice += ", or use another type"
 	}
 	return fmt.Errorf("%s: %d replicas of type %s need %[2]d nodes with a pool that serves %[4]s, and the cluster has %d; %s: %w",
 		share.Ref(), needed, t.Name, share.Protocol, len(nodes), advice, cairn.ErrPrecondition)
+}
+
+func localTypeName(format cairn.Format) string {
+	if format == cairn.FormatFiles {
+		return cairn.LocalShareType
+	}
+	return cairn.LocalType
 }
 
 // NamePairType returns the type to recommend for two storage nodes. An operator's type can have the

@@ -182,6 +182,15 @@ func TestTwoStorageNodesAreAdvisedToUsePair(t *testing.T) {
 	}
 }
 
+func TestOneStorageNodeIsAdvisedToUseLocal(t *testing.T) {
+	c := newTestCluster(t, 1)
+	c.addStorageNodes("n1")
+	for name, want := range map[string]string{cairn.PairType: "such as local:", cairn.PairShareType: "such as local-share:"} {
+		_, err := c.adminClient().Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "db", Size: gib, Type: name})
+		c.expectError(err, cairn.ErrPrecondition, want)
+	}
+}
+
 func TestRetypeOfPairAddsThirdReplica(t *testing.T) {
 	for from, to := range map[string]string{cairn.PairType: cairn.MirroredType, cairn.PairShareType: cairn.MirroredShareType} {
 		t.Run(from, func(t *testing.T) {
