@@ -39,10 +39,18 @@ func CanServe(pool *cairn.Pool, t *cairn.ShareType, protocol cairn.Protocol) boo
 	return slices.Contains(pool.Protocols, protocol)
 }
 
-// ensureMirroredShareType stores the type as soon as enough nodes can serve it. Manila's clients can
-// name only stored types, because they need an ID.
+// ensureMirroredShareType stores the types with mirrors as soon as enough nodes can serve them.
+// Manila's clients can name only stored types, because they need an ID. Every cluster passes through
+// two nodes, so only a witness shows that it is meant to have pairs.
 func (tx *Tx) ensureMirroredShareType() error {
-	t := tx.UnstoredType(cairn.MirroredShareType)
+	if err := tx.ensureTypeIfServed(cairn.MirroredShareType); err != nil || tx.Witness() == nil {
+		return err
+	}
+	return tx.ensureTypeIfServed(cairn.PairShareType)
+}
+
+func (tx *Tx) ensureTypeIfServed(name string) error {
+	t := tx.UnstoredType(name)
 	if t == nil {
 		return nil
 	}
