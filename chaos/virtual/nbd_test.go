@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -53,7 +54,7 @@ func (e nbdExporter) close(ctx context.Context) error {
 func (p *process) servesVolume() bool {
 	specs, err := p.nbd.Exporter.Exports(p.ctx)
 	p.must(err)
-	return len(specs) > 0 && p.guard.Check(specs[0].ID.Replica, specs[0].Epoch) == nil
+	return slices.ContainsFunc(specs, func(s drivers.ExportSpec) bool { return s.Share == volumeID && p.guard.Check(s.ID.Replica, s.Epoch) == nil })
 }
 
 // nbdConn is a host's connection to one process. It bypasses the simulated network, so it also
