@@ -18,6 +18,8 @@ type Cluster struct {
 	UnconfirmedSince int64 `json:",omitempty" since:"10"`
 	// Clock reveals jumps of the wall clock.
 	Clock ClockRecord `json:",omitzero" since:"10"`
+	// SecondNetwork is the subnet that replication prefers, or empty.
+	SecondNetwork string `json:",omitempty" since:"11"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

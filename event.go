@@ -72,13 +72,15 @@ var eventTexts = map[string]string{
 
 	"backup.restore_failed/waiting": "%s could not be restored, and waits for an operator: %s",
 
-	"cluster.ca":          "cluster %s has a new CA beside the old one",
-	"cluster.ca/finished": "cluster %s has replaced its CA; the old one is no longer valid",
-	"cluster.clock/ahead": "the cluster was off for %t, or its clock has jumped ahead; the recycle bin does not count that time",
-	"cluster.clock/back":  "the cluster's clock has gone back by %t",
-	"cluster.confirmed":   "the restored cluster %s owns its repositories, and continues its backups",
-	"cluster.created":     "cluster %s created",
-	"cluster.restored":    "node %s begins with a backup of the state that was %t old; the other nodes have to join again",
+	"cluster.ca":              "cluster %s has a new CA beside the old one",
+	"cluster.ca/finished":     "cluster %s has replaced its CA; the old one is no longer valid",
+	"cluster.clock/ahead":     "the cluster was off for %t, or its clock has jumped ahead; the recycle bin does not count that time",
+	"cluster.clock/back":      "the cluster's clock has gone back by %t",
+	"cluster.confirmed":       "the restored cluster %s owns its repositories, and continues its backups",
+	"cluster.created":         "cluster %s created",
+	"cluster.network":         "the second network is %s",
+	"cluster.network/removed": "the second network %s is removed",
+	"cluster.restored":        "node %s begins with a backup of the state that was %t old; the other nodes have to join again",
 
 	"cluster.rebalancing": "the cluster rebalances the roles of volumes after an outage (planned promotions: %s, task %s)",
 
@@ -118,9 +120,11 @@ var eventTexts = map[string]string{
 	"node.draining/retiring": "node %s is being retired, so its replicas move to other nodes",
 	"pool.frozen/retiring":   "pool %s is being retired, so its replicas move to other pools",
 
-	"node.link_broken": "the network fails between node %s and %s",
-	"node.reachable":   "the network fault of node %s is no longer observed",
-	"node.unreachable": "node %s has lost its connections to nodes that still reach each other (%s)",
+	"node.link_broken":       "the network fails between node %s and %s",
+	"node.link_broken/path":  "the %s network fails between node %s and %s",
+	"node.unreachable/first": "node %s has lost the first network, and is connected only by the second",
+	"node.reachable":         "the network fault of node %s is no longer observed",
+	"node.unreachable":       "node %s has lost its connections to nodes that still reach each other (%s)",
 
 	"pool.full":           "pool %s/%s is %s%% full",
 	"pool.full/ended":     "pool %s/%s has room again",

@@ -130,6 +130,9 @@ const (
 // LoopPermissions converts the permissions and access lists of an SMB share's existing files.
 const LoopPermissions Loop = "permissions"
 
+// LoopNetwork connects a node to the second network.
+const LoopNetwork Loop = "network"
+
 // LoopStateBackup saves the cluster's state in a repository. Only the leader runs it.
 const LoopStateBackup Loop = "state_backup"
 

@@ -41,6 +41,10 @@ type Node struct {
 	// IsWitness is true if the node only votes. It has no pool and no keys, and serves no client. It
 	// never changes, and a cluster has at most one witness.
 	IsWitness bool `json:",omitzero" since:"11"`
+	// Second is the zero value if the node has had no address in the second network.
+	Second SecondInterfaces `json:",omitzero" since:"11"`
+	// Paths is the zero value if both networks work, or if there is only one.
+	Paths PathFaults `json:",omitzero" since:"11"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.

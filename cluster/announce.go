@@ -207,6 +207,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node.ID
 	case *fsm.ReportDuplicate:
 		subject = c.Reporter
+	case *fsm.ReportSecondInterfaces:
+		subject = c.Node
 	case *fsm.ReportStopping:
 		subject = c.Node
 	case *fsm.HandOverShare:

@@ -18,10 +18,11 @@ type networkJudge struct {
 	// not just returned.
 	isSuccessor bool
 
-	alive    stopwatches[cairn.NodeID] // how long each node has been running
-	verdicts stopwatches[verdictChange]
-	unfit    stopwatches[cairn.NodeID] // how long each voter has been fitter than the leader
-	stranded stopwatches[cairn.NodeID] // how long each node that only the witness reaches has been needed more
+	alive        stopwatches[cairn.NodeID] // how long each node has been running
+	verdicts     stopwatches[verdictChange]
+	pathVerdicts stopwatches[verdictChange]
+	unfit        stopwatches[cairn.NodeID] // how long each voter has been fitter than the leader
+	stranded     stopwatches[cairn.NodeID] // how long each node that only the witness reaches has been needed more
 }
 
 // verdictChange says how the verdict on a node differs from its row.
@@ -48,11 +49,13 @@ func (s stopwatches[K]) hasLasted(key K, holds bool, now, limit time.Duration) b
 func (t *term) judgeNetwork(ctx context.Context) {
 	j := &networkJudge{term: t, alive: stopwatches[cairn.NodeID]{}, verdicts: stopwatches[verdictChange]{}, unfit: stopwatches[cairn.NodeID]{}}
 	j.stranded = stopwatches[cairn.NodeID]{}
+	j.pathVerdicts = stopwatches[verdictChange]{}
 	j.isSuccessor = time.Since(t.raft.LastContact()) < t.node.config.Timing.Lease.TTL
 	runEvery(ctx, t.node.config.Timing.Heartbeat, func() {
 		graph := j.observe()
 		faults := graph.Blame()
 		j.commitFaults(ctx, faults)
+		j.judgePaths(ctx, graph, faults)
 		t.updateIsolation()
 		j.stepDownIfUnfit(ctx, graph, faults[t.node.identity.Node].IsBlamed)
 	})

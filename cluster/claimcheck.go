@@ -75,6 +75,10 @@ func (t *term) admitMachine(ctx context.Context, from identity.Subject, process 
 		if !isLocal && n.isOtherProcessAt(ctx, row.Address, id, process.GetId()) {
 			return alreadyRunningError(row.Name, row.Address)
 		}
+		// A machine that has lost the first network looks dead there, so its address may be reused.
+		if second := n.router.network.Load().Peers[id]; second.IsValid() && n.isOtherProcessAt(ctx, second.String(), id, process.GetId()) {
+			return alreadyRunningError(row.Name, second.String())
+		}
 	}
 	for start := n.config.Clock(); ; {
 		select {

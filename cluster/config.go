@@ -5,6 +5,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"net/netip"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -63,6 +64,11 @@ type Config struct {
 	// SavedDowntime receives the result of each attempt to store when the node has had a leader, under the
 	// same rules.
 	SavedDowntime func(error)
+	// CheckedSecondNetwork receives the result of each check that the node listens on the second network
+	// and has stored it, under the same rules.
+	CheckedSecondNetwork func(error)
+	// LimitListener gives a listener on the second network the limits of Listener. May be nil.
+	LimitListener func(net.Listener) net.Listener
 }
 
 // GossipPort holds a node's gossip addresses, each as host:port.
@@ -77,6 +83,10 @@ type Network struct {
 	Dial Dial
 	// Gossip is the transport for gossip packets. The node owns it and shuts it down.
 	Gossip memberlist.Transport
+	// Addresses lists the addresses of the machine's interfaces, and Listen binds one of them. Only a
+	// second network needs them. If they are nil, the host's are used.
+	Addresses func() ([]netip.Prefix, error)
+	Listen    func(address string) (net.Listener, error)
 }
 
 // Dial connects to host:port.
@@ -163,6 +173,15 @@ func (c *Config) setDefaults(timeoutScale int) {
 	}
 	if c.Network == nil {
 		c.Network = &Network{Dial: dialTCP}
+	}
+	if c.Network.Addresses == nil {
+		c.Network = &Network{Dial: c.Network.Dial, Gossip: c.Network.Gossip, Addresses: hostAddresses, Listen: listenTCP}
+	}
+	if c.LimitListener == nil {
+		c.LimitListener = func(l net.Listener) net.Listener { return l }
+	}
+	if c.CheckedSecondNetwork == nil {
+		c.CheckedSecondNetwork = func(error) {}
 	}
 	if c.Latency == nil {
 		c.Latency = func(cairn.PoolID) cairn.DiskLatency { return cairn.DiskLatency{} }

@@ -2,11 +2,12 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"fmt"
 	"net"
 
 	"google.golang.org/grpc/credentials"
+
+	"github.com/cairn-storage/cairn/cluster/internal/movable"
 )
 
 // establishedTLS implements gRPC transport credentials for connections that have already completed
@@ -14,7 +15,7 @@ import (
 type establishedTLS struct{}
 
 func (establishedTLS) authInfo(conn net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	secure, ok := conn.(*tls.Conn)
+	secure, ok := conn.(movable.Link)
 	if !ok || !secure.ConnectionState().HandshakeComplete {
 		return nil, nil, fmt.Errorf("connection from %s: is not secured", conn.RemoteAddr())
 	}

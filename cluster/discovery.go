@@ -131,12 +131,12 @@ func newClientConn(id *Identity, dial Dial, address string) (*grpc.ClientConn, e
 }
 
 // dialTLS connects to address and completes the TLS handshake. config verifies the peer.
-func dialTLS(ctx context.Context, dial Dial, address string, config *tls.Config) (net.Conn, error) {
+func dialTLS(ctx context.Context, dial Dial, address string, config *tls.Config) (*tls.Conn, error) {
 	conn, err := dial(ctx, address)
 	if err != nil {
 		return nil, err
 	}
-	if slices.Contains(config.NextProtos, identity.ProtocolMirror) {
+	if slices.Contains(config.NextProtos, identity.ProtocolMirror) || slices.Contains(config.NextProtos, identity.ProtocolStream) {
 		conn = &tlsbatch.Conn{Conn: conn}
 	}
 	secure := tls.Client(conn, config)

@@ -203,7 +203,7 @@ func (n *Node) newHeartbeat(sequence uint64) *peerv1.HeartbeatRequest {
 	request := &peerv1.HeartbeatRequest{
 		Sequence: sequence, WallTime: n.config.Now().UnixNano(),
 		LastLogIndex: lastIndex, LastLogTerm: lastTerm, AppliedIndex: n.engine.Applied(), DivergedAt: diverged, Version: version,
-		Links: linksToPB(n.prober.Links()), Absences: absencesToPB(n.downtime.Absences()),
+		Links: linksToPB(n.prober.Links()), Absences: absencesToPB(n.downtime.Absences()), PathFaults: pathFaultsToPB(n.router.pathFaults()),
 	}
 	if err := n.engine.LogError(); err != nil {
 		request.LogError = strings.ToValidUTF8(err.Error(), "?")

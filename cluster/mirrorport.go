@@ -8,16 +8,14 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/movable"
+	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
 
 // DialMirror opens a stream for a synchronous volume to another node, or to this one.
 func (n *Node) DialMirror(ctx context.Context, id cairn.NodeID) (net.Conn, error) {
-	conn, err := n.peers.dial(ctx, id, identity.ProtocolMirror)
-	if err != nil {
-		return nil, err
-	}
-	return batchingConn{abortingConn{conn.(*tls.Conn)}, new(sync.Pool)}, nil
+	return n.router.dial(ctx, id, identity.ProtocolMirror, reach.Second)
 }
 
 // AcceptMirror returns the next stream that a member has opened with DialMirror. It fails once the
@@ -28,7 +26,7 @@ func (n *Node) AcceptMirror() (net.Conn, error) {
 		if err != nil {
 			return nil, err
 		}
-		conn := abortingConn{accepted.(*tls.Conn)}
+		conn := withoutClosingAlert(accepted)
 		if peer, err := identity.PeerOf(conn.ConnectionState()); err == nil && n.isAdmittedMember(peer) {
 			return conn, nil
 		}
@@ -40,6 +38,14 @@ func (n *Node) AcceptMirror() (net.Conn, error) {
 type abortingConn struct{ *tls.Conn }
 
 func (c abortingConn) Close() error { return c.NetConn().Close() }
+
+// withoutClosingAlert converts an accepted connection. A movable stream already closes that way.
+func withoutClosingAlert(accepted net.Conn) movable.Link {
+	if secure, ok := accepted.(*tls.Conn); ok {
+		return abortingConn{secure}
+	}
+	return accepted.(movable.Link)
+}
 
 // batchingConn sends a large write with few system calls. Writes must not overlap.
 type batchingConn struct {

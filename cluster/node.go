@@ -39,6 +39,7 @@ type Node struct {
 	joins    *grpc.Server
 	gossip   *gossip.Gossip
 	peers    *peers
+	router   *router
 	lease    lease.Holder
 	margin   leaseMargin
 	term     atomic.Pointer[term] // leader state for the current term; nil unless this node is the leader
@@ -97,7 +98,9 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
 	n.peers = newPeers(id, n.rejectLostNodeCert, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
-	n.prober = n.newProber()
+	n.router, n.prober = newRouter(n), n.newProber()
+	n.peers.router = n.router
+	interfaces := n.openSecondNetwork()
 	n.reads = consensus.NewRounds(n.life.ctx, n.fetchReadIndexFromLeader)
 	defer func() {
 		if err != nil {
@@ -109,6 +112,8 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		identity.ProtocolRaft:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolRaft),
 		identity.ProtocolMirror: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolMirror),
 		identity.ProtocolProbe:  id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolProbe),
+		identity.ProtocolPath:   id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolPath),
+		identity.ProtocolStream: id.ServerConfig(tls.RequireAndVerifyClientCert, identity.ProtocolStream),
 		identity.ProtocolJoin:   id.ServerConfig(tls.NoClientCert, identity.ProtocolJoin),
 	}, config.Timing.Handshake, config.Logger, config.Refused)
 	n.raftPort = newRaftPort(n, n.port.Listener(identity.ProtocolRaft))
@@ -125,6 +130,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	if err := n.detectMove(); err != nil {
 		return nil, addRecoveryAdvice(err, config.DataDir, id.Name)
 	}
+	n.life.running.Go(interfaces.run)
 	n.startBackgroundLoops()
 	return n, nil
 }
@@ -156,6 +162,7 @@ func (n *Node) startBackgroundLoops() {
 	n.life.running.Go(n.watchLeadership)
 	n.life.running.Go(n.runHeartbeats)
 	n.life.running.Go(n.runProbes)
+	n.life.running.Go(n.runSecondNetwork)
 	n.life.running.Go(n.watchMembers)
 	n.life.running.Go(n.discoverPeers)
 	n.life.running.Go(n.runCertRenewal)
@@ -245,9 +252,9 @@ func (n *Node) ReadyConn(ctx context.Context, id cairn.NodeID) (*grpc.ClientConn
 }
 
 // Dial opens a dedicated connection to a peer, for traffic that would delay heartbeats on the
-// shared one. The caller owns the connection.
+// shared one. It prefers the second network. The caller owns the connection.
 func (n *Node) Dial(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	return n.peers.newConn(id, options...)
+	return n.peers.newConn(id, reach.Second, options...)
 }
 
 // PoolFree returns a pool's free bytes from the latest heartbeat. It returns -1 if the value is

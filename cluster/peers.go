@@ -19,6 +19,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/reach"
 )
 
 const (
@@ -37,6 +38,7 @@ type peers struct {
 	checkIncarnation func(identity.Subject) error
 	addresses        func(cairn.NodeID) []string
 	dialAddress      Dial
+	router           *router
 	dialTimeout      time.Duration // timeout for connecting to another node
 
 	mu     sync.Mutex
@@ -70,7 +72,7 @@ func (p *peers) sharedConn(id cairn.NodeID) (*grpc.ClientConn, error) {
 	if conn := p.conns[id]; conn != nil {
 		return conn, nil
 	}
-	conn, err := p.newConn(id, grpc.WithStaticStreamWindowSize(flowControlWindow), grpc.WithStaticConnWindowSize(flowControlWindow))
+	conn, err := p.newConn(id, reach.First, grpc.WithStaticStreamWindowSize(flowControlWindow), grpc.WithStaticConnWindowSize(flowControlWindow))
 	if err != nil {
 		return nil, err
 	}
@@ -79,10 +81,12 @@ func (p *peers) sharedConn(id cairn.NodeID) (*grpc.ClientConn, error) {
 }
 
 // newConn creates a connection to a node, with options appended to the defaults.
-func (p *peers) newConn(id cairn.NodeID, options ...grpc.DialOption) (*grpc.ClientConn, error) {
+func (p *peers) newConn(id cairn.NodeID, preferred reach.Path, options ...grpc.DialOption) (*grpc.ClientConn, error) {
 	conn, err := grpc.NewClient("passthrough:///"+string(id), append([]grpc.DialOption{
 		grpc.WithTransportCredentials(establishedTLS{}),
-		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) { return p.dial(ctx, id, identity.ProtocolGRPC) }),
+		grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
+			return p.router.dial(ctx, id, identity.ProtocolGRPC, preferred)
+		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff:           backoff.Config{BaseDelay: p.dialTimeout / 40, Multiplier: 1.6, Jitter: 0.2, MaxDelay: p.dialTimeout / 2},
 			MinConnectTimeout: p.dialTimeout,
@@ -133,13 +137,13 @@ func (p *peers) candidateAddresses(id cairn.NodeID) []string {
 	return addresses
 }
 
-// dial connects to the first of a node's addresses at which the node's certificate verifies. An old
-// address may now belong to another node, or may drop packets, which is slow to detect. The
+// dialAny connects to the first candidate address at which the node's certificate verifies, and returns
+// it. An old address may now belong to another node, or may drop packets, which is slow to detect. The
 // attempts therefore run concurrently, with staggered starts.
-func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net.Conn, error) {
+func (p *peers) dialAny(ctx context.Context, id cairn.NodeID, protocol string, candidates []string) (*tls.Conn, string, error) {
 	config := p.identity.ClientConfig(protocol, id)
 	// Small TLS records would split a large probe into small frames.
-	config.DynamicRecordSizingDisabled = protocol == identity.ProtocolProbe
+	config.DynamicRecordSizingDisabled = protocol == identity.ProtocolProbe || protocol == identity.ProtocolPath || protocol == identity.ProtocolStream
 	verify := config.VerifyConnection
 	config.VerifyConnection = func(state tls.ConnectionState) error {
 		if err := verify(state); err != nil {
@@ -151,15 +155,16 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 		}
 		return p.checkIncarnation(peer)
 	}
-	candidates := p.candidateAddresses(id)
 	if len(candidates) == 1 {
-		return dialTLS(ctx, p.dialAddress, candidates[0], config)
+		conn, err := dialTLS(ctx, p.dialAddress, candidates[0], config)
+		return conn, candidates[0], err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel() // Cancel the attempts that are still running.
 	type attempt struct {
-		conn net.Conn
-		err  error
+		conn    *tls.Conn
+		address string
+		err     error
 	}
 	attempts, running := make(chan attempt), 0
 	defer func() {
@@ -181,7 +186,7 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 			running++
 			go func() {
 				conn, err := dialTLS(ctx, p.dialAddress, address, config)
-				attempts <- attempt{conn, err}
+				attempts <- attempt{conn, address, err}
 			}()
 			next = time.After(p.dialTimeout / 16)
 		}
@@ -189,13 +194,13 @@ func (p *peers) dial(ctx context.Context, id cairn.NodeID, protocol string) (net
 		case done := <-attempts:
 			running--
 			if done.err == nil {
-				return done.conn, nil
+				return done.conn, done.address, nil
 			}
 			failed = append(failed, done.err)
 		case <-next:
 		}
 	}
-	return nil, errors.Join(failed...)
+	return nil, "", errors.Join(failed...)
 }
 
 // dialTCP implements Dial on the host's network.

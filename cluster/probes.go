@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"maps"
 	"net"
 	"slices"
@@ -10,6 +9,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/movable"
 	"github.com/cairn-storage/cairn/cluster/internal/reach"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -22,11 +22,7 @@ func (n *Node) newProber() *reach.Prober {
 	return &reach.Prober{
 		Clock: n.config.Clock, Interval: n.config.Timing.Lease.TTL / 4, Timeout: n.config.Timing.Lease.TTL,
 		Dial: func(ctx context.Context, id cairn.NodeID) (net.Conn, error) {
-			conn, err := n.peers.dial(ctx, id, identity.ProtocolProbe)
-			if err != nil {
-				return nil, err
-			}
-			return abortingConn{conn.(*tls.Conn)}, nil
+			return n.router.dial(ctx, id, identity.ProtocolProbe, reach.First)
 		},
 	}
 }
@@ -49,20 +45,12 @@ func (n *Node) runProbes() {
 }
 
 func (n *Node) serveProbes() {
-	listener := n.port.Listener(identity.ProtocolProbe)
-	context.AfterFunc(n.life.ctx, func() { _ = listener.Close() })
-	for {
-		accepted, err := listener.Accept()
-		if err != nil {
-			return // The listener was closed.
+	n.serveNodes(identity.ProtocolProbe, func(conn movable.Link, from identity.Subject) {
+		if n.isAdmittedMember(from) {
+			n.prober.Serve(n.life.ctx, conn, cairn.NodeID(from.Name))
 		}
-		conn := abortingConn{accepted.(*tls.Conn)}
-		if peer, err := identity.PeerOf(conn.ConnectionState()); err == nil && n.isAdmittedMember(peer) {
-			n.life.running.Go(func() { n.prober.Serve(n.life.ctx, conn, cairn.NodeID(peer.Name)) })
-		} else {
-			_ = conn.Close() // A legitimate member will dial again.
-		}
-	}
+		_ = conn.Close() // A legitimate member will dial again.
+	})
 }
 
 // probeTargets returns the nodes that self probes. A voter probes all, because it may have to lead

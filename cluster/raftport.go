@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"crypto/tls"
 	"errors"
 	"net"
 	"strings"
@@ -13,6 +12,8 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
+	"github.com/cairn-storage/cairn/cluster/internal/movable"
+	"github.com/cairn-storage/cairn/cluster/internal/reach"
 )
 
 // raftAddress returns a node's address in Raft's configuration, "<node ID>@<host:port>". The ID
@@ -56,7 +57,7 @@ func (p *raftPort) acceptConnections() {
 		p.mu.Lock()
 		current := p.current
 		p.mu.Unlock()
-		peer, err := identity.PeerOf(conn.(*tls.Conn).ConnectionState())
+		peer, err := identity.PeerOf(conn.(movable.Link).ConnectionState())
 		if err != nil || current == nil || !p.node.isAdmittedMember(peer) || !current.deliverConn(peer, conn) {
 			// Drop the connection. A legitimate member will dial again.
 			_ = conn.Close()
@@ -183,11 +184,11 @@ func (s *streamLayer) Dial(address raft.ServerAddress, timeout time.Duration) (n
 	// The node may have moved since the configuration was written, so dial it by ID. Its
 	// certificate proves its identity.
 	id, _ := splitRaftAddress(address)
-	conn, err := s.node.peers.dial(ctx, id, identity.ProtocolRaft)
+	conn, err := s.node.router.dial(ctx, id, identity.ProtocolRaft, reach.First)
 	if err != nil {
 		return nil, err
 	}
-	peer, err := identity.PeerOf(conn.(*tls.Conn).ConnectionState())
+	peer, err := identity.PeerOf(conn.ConnectionState())
 	if err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}

@@ -32,6 +32,7 @@ type heartbeatReport struct {
 	version  string // version of the node's binary
 	logError string // error that prevents the node from writing its log
 	links    []reach.Link
+	paths    []cairn.PathFault
 	absences []downtime.Absence
 }
 
@@ -48,7 +49,7 @@ func (r *heartbeatReports) recordHeartbeat(node cairn.NodeID, request *peerv1.He
 		at: r.clock(), skew: time.Duration(request.GetWallTime() - now.UnixNano()),
 		lastLog: request.GetLastLogIndex(), lastTerm: request.GetLastLogTerm(),
 		applied: request.GetAppliedIndex(), diverged: request.GetDivergedAt(), version: request.GetVersion(), logError: request.GetLogError(),
-		links: linksFromPB(request.GetLinks()), absences: absencesFromPB(request.GetAbsences()),
+		links: linksFromPB(request.GetLinks()), absences: absencesFromPB(request.GetAbsences()), paths: pathFaultsFromPB(request.GetPathFaults()),
 	}
 	owned := func(id cairn.PoolID) bool { owner, _ := id.Split(); return owner == node }
 	maps.DeleteFunc(r.pools, func(id cairn.PoolID, _ *peerv1.PoolTelemetry) bool { return owned(id) })

@@ -104,6 +104,9 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	case !address.IsGlobalUnicast() || address.Is4In6() || prefix.Bits() == 0:
 		return wrapf(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
 	}
+	if err := tx.checkOutsideSecondNetwork("service address "+text, prefix); err != nil {
+		return err
+	}
 	if other := firstRow(scanIndex(tx.addresses, addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
 		return wrapf(cairn.ErrExists, "service address %s: belongs to %s", text, tx.Share(other.Share).Ref())
 	}

@@ -45,6 +45,10 @@ func (c *AddAddressRange) apply(tx *Tx) (string, error) {
 	if err := checkAddressRange(&row); err != nil {
 		return "", err
 	}
+	network, _ := netip.ParsePrefix(row.CIDR) // The range has been checked.
+	if err := tx.checkOutsideSecondNetwork(row.Ref().String(), network); err != nil {
+		return "", err
+	}
 	for _, p := range row.Protocols {
 		if err := tx.checkProtocolAccepted(c, row.Ref(), p); err != nil {
 			return "", err

@@ -142,6 +142,10 @@ const (
 	OpReportDuplicate Op = 186
 	OpSetNetworkFault Op = 197
 
+	OpSetSecondNetwork       Op = 162
+	OpReportSecondInterfaces Op = 163
+	OpSetPathFaults          Op = 164
+
 	OpRecordUnplacedShare Op = 187
 
 	OpStartBackup  Op = 200
@@ -364,8 +368,12 @@ var ops = map[Op]func() Command{
 	OpRefreshUser:      func() Command { return new(RefreshUser) },
 	OpReportDuplicate:  func() Command { return new(ReportDuplicate) },
 	OpSetNetworkFault:  func() Command { return new(SetNetworkFault) },
-	OpReportFill:       func() Command { return new(ReportFill) },
-	OpReportSlowPool:   func() Command { return new(ReportSlowPool) },
+
+	OpSetSecondNetwork:       func() Command { return new(SetSecondNetwork) },
+	OpReportSecondInterfaces: func() Command { return new(ReportSecondInterfaces) },
+	OpSetPathFaults:          func() Command { return new(SetPathFaults) },
+	OpReportFill:             func() Command { return new(ReportFill) },
+	OpReportSlowPool:         func() Command { return new(ReportSlowPool) },
 
 	OpCreateShares: func() Command { return new(CreateShares) },
 

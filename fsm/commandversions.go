@@ -46,6 +46,8 @@ func Version(c Command) uint32 {
 		introduced = VolumeSharesVersion
 	case OpSetNetworkFault:
 		introduced = NetworkFaultsVersion
+	case OpSetSecondNetwork, OpReportSecondInterfaces, OpSetPathFaults:
+		introduced = secondNetworkVersion
 	case OpPutAlert, OpDeleteAlert, OpRecordAlert:
 		introduced = alertsVersion
 	case OpAddAddressRange, OpRemoveAddressRange, OpAssignServiceAddress:

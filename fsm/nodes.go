@@ -81,6 +81,7 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	}
 	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
 	row.MaintenanceUntil, row.IsRetiring = old.MaintenanceUntil, old.IsRetiring
+	row.Second, row.Paths = old.Second, old.Paths
 	if tx.hasVersion(HealingVersion) {
 		row.RegisteredAt = tx.meta.At
 	}
@@ -198,6 +199,7 @@ func (tx *Tx) markNodeLost(node *cairn.Node) {
 		tx.emitEvent("node.lost", "", node.Ref(), node.Name)
 	}
 	node.Lost, node.Incarnation = true, max(tx.meta.At, node.Incarnation+1)
+	node.Second, node.Paths = cairn.SecondInterfaces{}, cairn.PathFaults{}
 }
 
 // handleNodeStateChange updates the replicas, shares and tasks on a node that has gone down or come

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"slices"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -39,12 +40,18 @@ func (v *View) PhysicalNetworkOf(s *cairn.Share) string {
 // ServiceFailure returns why clients could not use the replica if it were active, according to its
 // node. It returns nil if the node has reported no such problem.
 func (v *View) ServiceFailure(r *cairn.Replica) *cairn.LoopFailure {
-	if firstRow(v.LoopFailuresOn(r.Node)) == nil {
+	node := v.Node(r.Node)
+	isCutOff := node != nil && node.Paths.IsCutOff
+	if !isCutOff && firstRow(v.LoopFailuresOn(r.Node)) == nil {
 		return nil
 	}
 	for _, id := range v.ServiceChecks(v.Share(r.Share)) {
 		if f := v.LoopFailure(r.Node, id); f != nil {
 			return f
+		}
+		// The loss of the first network is no stronger evidence, because clients may use a third.
+		if isCutOff && id.Loop == cairn.LoopPort {
+			return &cairn.LoopFailure{Node: r.Node, ID: id, Owner: string(r.Node), Since: node.Paths.Since, Message: "it has lost the first network"}
 		}
 	}
 	return nil
@@ -69,13 +76,20 @@ func (v *View) serviceConditions(s *cairn.Share) []cairn.Condition {
 // ReplicasThatCannotServe returns the replicas that have a ServiceFailure. It costs nothing while no
 // node reports one.
 func (v *View) ReplicasThatCannotServe() (all []*cairn.Replica) {
-	seen := make(map[cairn.NodeID]bool)
+	var nodes []cairn.NodeID
 	for f := range scanRows(v.failures, "") {
-		if !f.ID.Loop.ChecksService() || seen[f.Node] {
-			continue
+		if f.ID.Loop.ChecksService() {
+			nodes = append(nodes, f.Node)
 		}
-		seen[f.Node] = true
-		for r := range v.ReplicasOn(f.Node) {
+	}
+	for node := range v.Nodes() {
+		if node.Paths.IsCutOff {
+			nodes = append(nodes, node.ID)
+		}
+	}
+	slices.Sort(nodes)
+	for _, id := range slices.Compact(nodes) {
+		for r := range v.ReplicasOn(id) {
 			if v.ServiceFailure(r) != nil {
 				all = append(all, r)
 			}

@@ -40,6 +40,9 @@ type network struct {
 	loss       int                      // percentage of gossip packets lost
 	transports map[string]*gossipTransport
 	sent       map[string]traffic // stream traffic by sending host
+	// The cable is the second network. blocked and smallMTU do not affect it.
+	isCableCut, isCableMTUSmall bool
+	cableBytes                  int
 }
 
 type traffic struct{ messages, bytes int }
@@ -64,6 +67,14 @@ func newNetwork(random *rand.Rand) *network {
 // n.mu.
 func (n *network) isLinkUp(from, to string) bool {
 	return !n.blocked[[2]string{from, to}] && !n.paused[from] && !n.paused[to]
+}
+
+// isUp is isLinkUp for either network. The caller must hold n.mu.
+func (n *network) isUp(from, to string, isOnCable bool) bool {
+	if isOnCable {
+		return !n.isCableCut && !n.paused[from] && !n.paused[to]
+	}
+	return n.isLinkUp(from, to)
 }
 
 // maxSmallFrame is the largest message that passes a link with a small MTU. The sender expects
@@ -162,7 +173,7 @@ func (n *network) dial(ctx context.Context, from, address string) (net.Conn, err
 		if p != nil {
 			delay += (n.extraDelay[from] + n.extraDelay[p.host]) / 2
 		}
-		reached := p != nil && n.isLinkUp(from, p.host) && n.isLinkUp(p.host, from) && (!n.firewalled[address] || from == p.host)
+		reached := p != nil && n.isUp(from, p.host, isOnCable(address)) && n.isUp(p.host, from, isOnCable(address)) && (!n.firewalled[address] || from == p.host)
 		n.mu.Unlock()
 		wait := dialTimeout / 4
 		if reached || p == nil {
@@ -198,6 +209,7 @@ func (n *network) createConnPair(from string, to *listener) (net.Conn, error) {
 		b.in.port = to.address
 	}
 	a.in.other, b.in.other = b.in, a.in
+	a.in.isOnCable, b.in.isOnCable = isOnCable(to.address), isOnCable(to.address)
 	n.mu.Lock()
 	n.conns = append(n.conns, a, b)
 	n.mu.Unlock()
@@ -248,10 +260,11 @@ func (c *conn) SetReadDeadline(t time.Time) error { c.in.setReadDeadline(t); ret
 
 // flow is one direction of a connection.
 type flow struct {
-	network  *network
-	from, to string
-	port     string // the listener's address, if the flow arrives there from another host
-	other    *flow  // flow in the opposite direction of the same connection
+	network   *network
+	from, to  string
+	port      string // the listener's address, if the flow arrives there from another host
+	other     *flow  // flow in the opposite direction of the same connection
+	isOnCable bool
 
 	mu           sync.Mutex
 	changed      sync.Cond
@@ -281,7 +294,15 @@ func newFlow(n *network, from, to string) *flow {
 
 // isOpen reports whether data can pass. The caller must hold f.network.mu.
 func (f *flow) isOpen() bool {
-	return f.network.isLinkUp(f.from, f.to) && !f.network.firewalled[f.port]
+	return f.network.isUp(f.from, f.to, f.isOnCable) && !f.network.firewalled[f.port]
+}
+
+// isTooLarge reports whether the flow's link drops a message. The caller must hold f.network.mu.
+func (f *flow) isTooLarge(size int) bool {
+	if f.isOnCable {
+		return size > maxSmallFrame && f.network.isCableMTUSmall
+	}
+	return f.network.isTooLarge(f.from, f.to, size)
 }
 
 func (f *flow) send(data []byte, last bool) {
@@ -289,7 +310,10 @@ func (f *flow) send(data []byte, last bool) {
 	sent := f.network.sent[f.from]
 	f.network.sent[f.from] = traffic{sent.messages + 1, sent.bytes + len(data)}
 	delay, open := f.network.randomDelay()+f.network.extraDelay[f.to], f.isOpen()
-	isTooLarge := f.network.isTooLarge(f.from, f.to, len(data))
+	isTooLarge := f.isTooLarge(len(data))
+	if f.isOnCable {
+		f.network.cableBytes += len(data)
+	}
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -322,7 +346,7 @@ func (f *flow) startStallTimer() {
 // deliverDueSegments delivers the pending segments whose arrival time has passed.
 func (f *flow) deliverDueSegments() {
 	f.network.mu.Lock()
-	open, dropsLarge := f.isOpen(), f.network.isTooLarge(f.from, f.to, maxSmallFrame+1)
+	open, dropsLarge := f.isOpen(), f.isTooLarge(maxSmallFrame+1)
 	f.network.mu.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -74,6 +74,7 @@ type machine struct {
 	skew        atomic.Int64 // offset of the wall clock, in nanoseconds
 	logDiskHung atomic.Pointer[chan struct{}]
 	logDiskFull atomic.Bool // whether the Raft log's disk is full
+	hasCable    atomic.Bool // whether its interface to the second network has an address
 	image       *image      // backup of the machine; nil if none
 	log         logTail     // recent log output of its processes
 	// isPoolMissing makes the next process start without the pool's disk.
@@ -191,7 +192,7 @@ func (p *process) open(logger *slog.Logger) {
 		Pools: func() pools.Set { return p.pools }, Loops: new(loops.Tracker), Logger: logger, Slowdown: scale,
 		Cluster: cluster.Config{
 			DataDir: p.dir, Listener: network.listen(p.name, p.address), Advertise: p.address, Gossip: cluster.GossipPort{Bind: p.ip() + ":7451"},
-			Network: &cluster.Network{Dial: p.dial, Gossip: network.newGossipTransport(p.name, p.ip(), 7451)},
+			Network: &cluster.Network{Dial: p.dial, Gossip: network.newGossipTransport(p.name, p.ip(), 7451), Addresses: p.listAddresses, Listen: p.listen},
 			Timing:  timing, Clock: func() time.Duration { return time.Since(began) }, Now: p.now, Logger: logger,
 			Middleware: func(logs raft.LogStore) raft.LogStore { return &faultyLogStore{logs, p} },
 		},

@@ -16,6 +16,8 @@ const (
 	ProtocolGRPC   = "h2"           // clients and peers; client certificate required
 	ProtocolRaft   = "cairn-raft"   // Raft streams; node certificates only
 	ProtocolProbe  = "cairn-probe"  // probes between nodes; node certificates only
+	ProtocolPath   = "cairn-path"   // probes of one of two networks; node certificates only
+	ProtocolStream = "cairn-stream" // another protocol, movable between two networks; node certificates only
 	ProtocolJoin   = "cairn-join"   // JoinService; no client certificate
 )
 
@@ -36,7 +38,7 @@ func (i *Identity) ServerConfig(auth tls.ClientAuthType, protocols ...string) *t
 				return nil
 			}
 			subject, err := PeerOf(state)
-			if err == nil && slices.Contains([]string{ProtocolRaft, ProtocolMirror, ProtocolProbe}, state.NegotiatedProtocol) {
+			if err == nil && slices.Contains([]string{ProtocolRaft, ProtocolMirror, ProtocolProbe, ProtocolPath, ProtocolStream}, state.NegotiatedProtocol) {
 				_, err = nodeOfPeer(subject, state.NegotiatedProtocol)
 			}
 			return err

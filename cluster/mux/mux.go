@@ -80,8 +80,19 @@ func New(inner net.Listener, protocols Protocols, handshakeTimeout time.Duration
 			return nil, fmt.Errorf("no protocol of this port among %q", hello.SupportedProtos)
 		},
 	}
-	m.running.Go(m.acceptLoop)
+	m.Serve(inner)
 	return m
+}
+
+// Serve accepts connections from a further listener, until that is closed. The caller must close it
+// before Close.
+func (m *Mux) Serve(inner net.Listener) { m.running.Go(func() { m.acceptLoop(inner) }) }
+
+// Deliver passes an authenticated connection to the listener of a protocol. It reports false if that
+// is closed or full.
+func (m *Mux) Deliver(protocol string, conn net.Conn) bool {
+	l := m.listeners[protocol]
+	return l != nil && l.enqueue(conn)
 }
 
 // Listener returns the listener for a protocol. Closing it drops queued and future connections of
@@ -102,11 +113,11 @@ func (m *Mux) Close() error {
 	return err
 }
 
-func (m *Mux) acceptLoop() {
+func (m *Mux) acceptLoop(inner net.Listener) {
 	for {
-		conn, err := m.listener.Accept()
+		conn, err := inner.Accept()
 		if err != nil {
-			if m.ctx.Err() != nil {
+			if m.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 				return
 			}
 			// The process is probably out of file descriptors, so an immediate retry would spin.
@@ -139,8 +150,7 @@ func (m *Mux) handshakeAndRoute(conn net.Conn) {
 			limited.Pin()
 		}
 	}
-	l := m.listeners[secure.ConnectionState().NegotiatedProtocol]
-	if l == nil || !l.enqueue(secure) {
+	if !m.Deliver(secure.ConnectionState().NegotiatedProtocol, secure) {
 		_ = secure.Close() // The listener is closed or its queue is full. The peer will dial again.
 	}
 }

@@ -42,6 +42,8 @@ type Route struct {
 	// Address is the host:port of the active replica's node, or "" while that node does not serve
 	// the volume.
 	Address string
+	// DeadAddress is that node's address on a network that has failed, or "".
+	DeadAddress string
 }
 
 // allowsClient reports whether a rule matches the client's secret. The serving node makes the
@@ -54,9 +56,13 @@ func (r Route) allowsClient(cred credential) bool {
 
 // upstream is the connection to the node that serves a forwarded client.
 type upstream struct {
-	server *nbdclient.Client
-	node   cairn.NodeID
+	server  *nbdclient.Client
+	node    cairn.NodeID
+	address string
 }
+
+// follows reports whether the connection still leads to the node that serves the volume.
+func (u *upstream) follows(r Route) bool { return r.Node == u.node && r.DeadAddress != u.address }
 
 // close closes the transport without the TLS close_notify alert, which could block.
 func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
@@ -122,7 +128,7 @@ func (f *Forwarding) connectUpstream(ctx context.Context, route Route, q query) 
 	}
 	state := server.State
 	state.IsForwarded = true
-	return volumeAccess{upstream: &upstream{server, route.Node}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
+	return volumeAccess{upstream: &upstream{server, route.Node, route.Address}, size: server.Size, sectorSize: int64(server.MinBlock), state: state}, nil
 }
 
 // proxyTraffic copies the transmission phase in both directions, until either side closes or the
@@ -155,7 +161,7 @@ func (f *Forwarding) proxyTraffic(ctx context.Context, negotiated session, raw n
 	})
 	ticker := time.NewTicker(routeCheckInterval)
 	defer ticker.Stop()
-	for f.Route(cairn.ShareID(negotiated.credential.volume)).Node == negotiated.upstream.node {
+	for negotiated.upstream.follows(f.Route(cairn.ShareID(negotiated.credential.volume))) {
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

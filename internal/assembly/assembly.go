@@ -92,6 +92,7 @@ func Open(ctx context.Context, config Config) (_ *Node, err error) {
 	member.SavedDowntime = func(err error) {
 		config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopState, Instance: "downtime"}, err)
 	}
+	member.CheckedSecondNetwork = func(err error) { config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopNetwork}, err) }
 	member.Duties = []func(context.Context){n.delayUntilStarted(func(ctx context.Context) { n.Leader.Run(ctx) })}
 	for _, duty := range config.Cluster.Duties {
 		member.Duties = append(member.Duties, n.delayUntilStarted(duty))

@@ -226,6 +226,8 @@ var methods = map[string]methodPolicy{
 	pb.ClusterService_GetHealth_FullMethodName:          {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_PlanStateBackups_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.ClusterService_ConfirmRestore_FullMethodName:     {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.ClusterService_SetSecondNetwork_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
+	pb.ClusterService_GetSecondNetwork_FullMethodName:   {cairn.UserReader, scopeCluster, localRead},
 	pb.ClusterService_TransferLeadership_FullMethodName: {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ClusterService_Why_FullMethodName:                {cairn.UserReader, scopeProject, localRead},
 	pb.ClusterService_GetHistory_FullMethodName:         {cairn.UserReader, scopeProject, localRead},

@@ -1,6 +1,7 @@
 package reach
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -31,6 +32,15 @@ func NewGraph(nodes []cairn.NodeID, reports map[cairn.NodeID][]Link, maxAge time
 				g.hasLost[id], g.hasLost[link.Peer] = true, true
 			}
 		}
+	}
+	return g
+}
+
+// WithBroken returns a copy of the graph in which the given links are broken too.
+func (g Graph) WithBroken(links [][2]cairn.NodeID) Graph {
+	g.broken, g.hasLost = maps.Clone(g.broken), maps.Clone(g.hasLost)
+	for _, ends := range links {
+		g.broken[pairOf(ends[0], ends[1])], g.hasLost[ends[0]], g.hasLost[ends[1]] = true, true, true
 	}
 	return g
 }

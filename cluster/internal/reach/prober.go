@@ -84,15 +84,15 @@ func (p *Prober) Run(ctx context.Context, targets func() []cairn.NodeID) {
 				delete(cancels, id)
 			}
 		}
-		if !p.pause(ctx) {
+		if !pause(ctx, p.Interval) {
 			return
 		}
 	}
 }
 
-func (p *Prober) pause(ctx context.Context) bool {
+func pause(ctx context.Context, d time.Duration) bool {
 	select {
-	case <-time.After(p.Interval):
+	case <-time.After(d):
 		return true
 	case <-ctx.Done():
 		return false
@@ -110,7 +110,7 @@ func (p *Prober) probePeer(ctx context.Context, id cairn.NodeID) {
 				s.isFailing = s.failures > 1 && p.Clock()-s.failingSince >= 2*p.Timeout
 			})
 		}
-		if !p.pause(ctx) {
+		if !pause(ctx, p.Interval) {
 			break
 		}
 	}
@@ -131,7 +131,7 @@ func (p *Prober) probeOnNewConn(ctx context.Context, id cairn.NodeID) (sent time
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	for i := 0; i < probesPerConn && (i == 0 || p.pause(ctx)); i++ {
+	for i := 0; i < probesPerConn && (i == 0 || pause(ctx, p.Interval)); i++ {
 		sent = p.Clock()
 		if err := conn.SetDeadline(time.Now().Add(p.Timeout)); err != nil {
 			return sent, err

@@ -132,7 +132,7 @@ func (n *Node) openNBD(config Config, logger *slog.Logger) (_ *volumeServer, err
 	if err != nil {
 		return nil, err
 	}
-	listener, err := listen("nbd.listen", config.NBD.Listen)
+	listener, err := config.listen("nbd.listen", config.NBD.Listen)
 	if err != nil {
 		return nil, err
 	}
@@ -200,6 +200,12 @@ func findRouteToVolume(v *fsm.View, self cairn.NodeID, volume cairn.ShareID) nbd
 	for _, location := range active.Have.Locations {
 		if at, err := url.Parse(location.URL); err == nil && !location.ReadOnly {
 			route.Address = at.Host // The last one is the node's own address.
+		}
+	}
+	if from, to := v.Node(self), v.Node(active.Node); from != nil && route.Address != "" {
+		if fault, _ := v.PathFault(from, to, false); fault.IsBroken {
+			_, port, _ := net.SplitHostPort(route.Address)
+			route.DeadAddress, route.Address = route.Address, net.JoinHostPort(to.Second.AddressFrom(from.Second).Addr().String(), port)
 		}
 	}
 	return route

@@ -138,7 +138,7 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 	if err := n.openPools(ctx, id.Node, id.Name, drivers); err != nil {
 		return nil, err
 	}
-	if n.httpListener, err = listen("http", config.HTTP); err != nil {
+	if n.httpListener, err = config.listen("http", config.HTTP); err != nil {
 		return nil, err
 	}
 	if err := n.openClusterMember(ctx, id.Patience); err != nil {
@@ -152,13 +152,13 @@ func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logge
 
 func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 	config := n.config
-	listener, err := listen("listen", config.Listen)
+	listener, err := config.listen("listen", config.Listen)
 	if err != nil {
 		return err
 	}
 	n.core, err = assembly.Open(ctx, assembly.Config{Pools: n.pools.Current, Loops: &n.loops, Logger: n.logger, Patience: patience, Cluster: cluster.Config{
 		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
-		Gossip: cluster.GossipPort{Bind: config.Gossip, Advertise: config.advertisedAddress(config.Gossip)},
+		Gossip: cluster.GossipPort{Bind: config.gossipBindAddress(), Advertise: config.advertisedAddress(config.Gossip)}, LimitListener: admission.LimitAPIListener,
 		Duties: []func(context.Context){n.saveStateOnSchedule}, Refused: newRejectedCertAuditor(n.audit.Write), Logger: admission.NewRateLimitedLogger(n.logger, "cluster"),
 	}})
 	if err != nil {

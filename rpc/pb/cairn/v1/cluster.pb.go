@@ -555,6 +555,291 @@ func (*ConfirmRestoreResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{7}
 }
 
+// SetSecondNetworkRequest names the subnet.
+type SetSecondNetworkRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// A subnet such as 10.9.0.0/24. Empty removes the second network.
+	Subnet        string `protobuf:"bytes,2,opt,name=subnet,proto3" json:"subnet,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetSecondNetworkRequest) Reset() {
+	*x = SetSecondNetworkRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetSecondNetworkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetSecondNetworkRequest) ProtoMessage() {}
+
+func (x *SetSecondNetworkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetSecondNetworkRequest.ProtoReflect.Descriptor instead.
+func (*SetSecondNetworkRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *SetSecondNetworkRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *SetSecondNetworkRequest) GetSubnet() string {
+	if x != nil {
+		return x.Subnet
+	}
+	return ""
+}
+
+// SetSecondNetworkResponse is empty.
+type SetSecondNetworkResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetSecondNetworkResponse) Reset() {
+	*x = SetSecondNetworkResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetSecondNetworkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetSecondNetworkResponse) ProtoMessage() {}
+
+func (x *SetSecondNetworkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetSecondNetworkResponse.ProtoReflect.Descriptor instead.
+func (*SetSecondNetworkResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
+}
+
+// GetSecondNetworkRequest has only the options of the read.
+type GetSecondNetworkRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSecondNetworkRequest) Reset() {
+	*x = GetSecondNetworkRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSecondNetworkRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSecondNetworkRequest) ProtoMessage() {}
+
+func (x *GetSecondNetworkRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSecondNetworkRequest.ProtoReflect.Descriptor instead.
+func (*GetSecondNetworkRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
+}
+
+func (x *GetSecondNetworkRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// GetSecondNetworkResponse describes the second network.
+type GetSecondNetworkResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Empty if the cluster has no second network.
+	Subnet string `protobuf:"bytes,1,opt,name=subnet,proto3" json:"subnet,omitempty"`
+	// The pairs of nodes that it connects, in the order of their names.
+	Links         []*NetworkLink `protobuf:"bytes,2,rep,name=links,proto3" json:"links,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetSecondNetworkResponse) Reset() {
+	*x = GetSecondNetworkResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetSecondNetworkResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetSecondNetworkResponse) ProtoMessage() {}
+
+func (x *GetSecondNetworkResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetSecondNetworkResponse.ProtoReflect.Descriptor instead.
+func (*GetSecondNetworkResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *GetSecondNetworkResponse) GetSubnet() string {
+	if x != nil {
+		return x.Subnet
+	}
+	return ""
+}
+
+func (x *GetSecondNetworkResponse) GetLinks() []*NetworkLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// NetworkLink is a pair of nodes that two networks connect.
+type NetworkLink struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of one node.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// Its host and port in the second network.
+	Address string `protobuf:"bytes,2,opt,name=address,proto3" json:"address,omitempty"`
+	// Name of the other node.
+	Peer string `protobuf:"bytes,3,opt,name=peer,proto3" json:"peer,omitempty"`
+	// Its host and port in the second network.
+	PeerAddress string `protobuf:"bytes,4,opt,name=peer_address,json=peerAddress,proto3" json:"peer_address,omitempty"`
+	// State of the first network. One of: ok, broken, recovering (it works again, but is not used
+	// yet), unknown (a node is down).
+	First string `protobuf:"bytes,5,opt,name=first,proto3" json:"first,omitempty"`
+	// State of the second network, with the same values.
+	Second        string `protobuf:"bytes,6,opt,name=second,proto3" json:"second,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NetworkLink) Reset() {
+	*x = NetworkLink{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NetworkLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NetworkLink) ProtoMessage() {}
+
+func (x *NetworkLink) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NetworkLink.ProtoReflect.Descriptor instead.
+func (*NetworkLink) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
+}
+
+func (x *NetworkLink) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NetworkLink) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *NetworkLink) GetPeer() string {
+	if x != nil {
+		return x.Peer
+	}
+	return ""
+}
+
+func (x *NetworkLink) GetPeerAddress() string {
+	if x != nil {
+		return x.PeerAddress
+	}
+	return ""
+}
+
+func (x *NetworkLink) GetFirst() string {
+	if x != nil {
+		return x.First
+	}
+	return ""
+}
+
+func (x *NetworkLink) GetSecond() string {
+	if x != nil {
+		return x.Second
+	}
+	return ""
+}
+
 // GetClusterStatusRequest has no fields.
 type GetClusterStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -564,7 +849,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -576,7 +861,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[8]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -589,7 +874,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
 }
 
 // GetClusterStatusResponse is the cluster as one node sees it.
@@ -619,7 +904,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -631,7 +916,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[9]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -644,7 +929,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetClusterStatusResponse) GetId() string {
@@ -731,7 +1016,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -743,7 +1028,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[10]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -756,7 +1041,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Member) GetNode() string {
@@ -814,7 +1099,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -826,7 +1111,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[11]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -839,7 +1124,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *TransferLeadershipRequest) GetNode() string {
@@ -867,7 +1152,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1164,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[12]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +1177,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *TransferLeadershipResponse) GetLeader() string {
@@ -915,7 +1200,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -927,7 +1212,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -940,7 +1225,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *WhyRequest) GetResource() string {
@@ -970,7 +1255,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -982,7 +1267,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -995,7 +1280,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *WhyResponse) GetSummary() string {
@@ -1025,7 +1310,7 @@ type WhyLine struct {
 
 func (x *WhyLine) Reset() {
 	*x = WhyLine{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1322,7 @@ func (x *WhyLine) String() string {
 func (*WhyLine) ProtoMessage() {}
 
 func (x *WhyLine) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1335,7 @@ func (x *WhyLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyLine.ProtoReflect.Descriptor instead.
 func (*WhyLine) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *WhyLine) GetTopic() string {
@@ -1080,7 +1365,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1092,7 +1377,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1105,7 +1390,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *GetHistoryRequest) GetResource() string {
@@ -1133,7 +1418,7 @@ type GetHistoryResponse struct {
 
 func (x *GetHistoryResponse) Reset() {
 	*x = GetHistoryResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1145,7 +1430,7 @@ func (x *GetHistoryResponse) String() string {
 func (*GetHistoryResponse) ProtoMessage() {}
 
 func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1158,7 +1443,7 @@ func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *GetHistoryResponse) GetSeries() []*History {
@@ -1190,7 +1475,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1487,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1500,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *History) GetWhat() string {
@@ -1275,7 +1560,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1572,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1585,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetActivityRequest) GetProject() string {
@@ -1343,7 +1628,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1355,7 +1640,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1368,7 +1653,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *GetActivityResponse) GetTotal() *IORates {
@@ -1418,7 +1703,7 @@ type IORates struct {
 
 func (x *IORates) Reset() {
 	*x = IORates{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1715,7 @@ func (x *IORates) String() string {
 func (*IORates) ProtoMessage() {}
 
 func (x *IORates) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1728,7 @@ func (x *IORates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IORates.ProtoReflect.Descriptor instead.
 func (*IORates) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *IORates) GetReadOps() float64 {
@@ -1504,7 +1789,7 @@ type ShareActivity struct {
 
 func (x *ShareActivity) Reset() {
 	*x = ShareActivity{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1516,7 +1801,7 @@ func (x *ShareActivity) String() string {
 func (*ShareActivity) ProtoMessage() {}
 
 func (x *ShareActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1529,7 +1814,7 @@ func (x *ShareActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareActivity.ProtoReflect.Descriptor instead.
 func (*ShareActivity) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ShareActivity) GetId() string {
@@ -1606,7 +1891,7 @@ type ExplainPlacementRequest struct {
 
 func (x *ExplainPlacementRequest) Reset() {
 	*x = ExplainPlacementRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1618,7 +1903,7 @@ func (x *ExplainPlacementRequest) String() string {
 func (*ExplainPlacementRequest) ProtoMessage() {}
 
 func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1631,7 +1916,7 @@ func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ExplainPlacementRequest) GetSize() int64 {
@@ -1703,7 +1988,7 @@ type ExplainPlacementResponse struct {
 
 func (x *ExplainPlacementResponse) Reset() {
 	*x = ExplainPlacementResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1715,7 +2000,7 @@ func (x *ExplainPlacementResponse) String() string {
 func (*ExplainPlacementResponse) ProtoMessage() {}
 
 func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1728,7 +2013,7 @@ func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ExplainPlacementResponse) GetChosen() string {
@@ -1768,7 +2053,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1780,7 +2065,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1793,7 +2078,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *PlacementVerdict) GetPool() string {
@@ -1860,7 +2145,7 @@ type PlacementTerm struct {
 
 func (x *PlacementTerm) Reset() {
 	*x = PlacementTerm{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1872,7 +2157,7 @@ func (x *PlacementTerm) String() string {
 func (*PlacementTerm) ProtoMessage() {}
 
 func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1885,7 +2170,7 @@ func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementTerm.ProtoReflect.Descriptor instead.
 func (*PlacementTerm) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *PlacementTerm) GetName() string {
@@ -1920,7 +2205,7 @@ type SimulateLossRequest struct {
 
 func (x *SimulateLossRequest) Reset() {
 	*x = SimulateLossRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1932,7 +2217,7 @@ func (x *SimulateLossRequest) String() string {
 func (*SimulateLossRequest) ProtoMessage() {}
 
 func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1945,7 +2230,7 @@ func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossRequest.ProtoReflect.Descriptor instead.
 func (*SimulateLossRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *SimulateLossRequest) GetNodes() []string {
@@ -1966,7 +2251,7 @@ type SimulateLossResponse struct {
 
 func (x *SimulateLossResponse) Reset() {
 	*x = SimulateLossResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1978,7 +2263,7 @@ func (x *SimulateLossResponse) String() string {
 func (*SimulateLossResponse) ProtoMessage() {}
 
 func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1991,7 +2276,7 @@ func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossResponse.ProtoReflect.Descriptor instead.
 func (*SimulateLossResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
@@ -2027,7 +2312,7 @@ type LostReplica struct {
 
 func (x *LostReplica) Reset() {
 	*x = LostReplica{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2039,7 +2324,7 @@ func (x *LostReplica) String() string {
 func (*LostReplica) ProtoMessage() {}
 
 func (x *LostReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2052,7 +2337,7 @@ func (x *LostReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostReplica.ProtoReflect.Descriptor instead.
 func (*LostReplica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *LostReplica) GetProject() string {
@@ -2123,7 +2408,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2135,7 +2420,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2148,7 +2433,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *PlanRebalanceRequest) GetRoles() bool {
@@ -2169,7 +2454,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2466,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2479,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PlanRebalanceResponse) GetShifts() []*Shift {
@@ -2217,7 +2502,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2514,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2527,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *StartRebalanceRequest) GetMutation() *Mutation {
@@ -2272,7 +2557,7 @@ type StartRebalanceResponse struct {
 
 func (x *StartRebalanceResponse) Reset() {
 	*x = StartRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2569,7 @@ func (x *StartRebalanceResponse) String() string {
 func (*StartRebalanceResponse) ProtoMessage() {}
 
 func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2582,7 @@ func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*StartRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *StartRebalanceResponse) GetShifts() []*Shift {
@@ -2339,7 +2624,7 @@ type Shift struct {
 
 func (x *Shift) Reset() {
 	*x = Shift{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2351,7 +2636,7 @@ func (x *Shift) String() string {
 func (*Shift) ProtoMessage() {}
 
 func (x *Shift) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2364,7 +2649,7 @@ func (x *Shift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shift.ProtoReflect.Descriptor instead.
 func (*Shift) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Shift) GetId() string {
@@ -2434,7 +2719,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2446,7 +2731,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2459,7 +2744,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *GetAuthorityRequest) GetRead() *Read {
@@ -2482,7 +2767,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2494,7 +2779,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2507,7 +2792,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *GetAuthorityResponse) GetAuthorities() []*Authority {
@@ -2541,7 +2826,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2553,7 +2838,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2566,7 +2851,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Authority) GetCertificate() string {
@@ -2608,7 +2893,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2620,7 +2905,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2633,7 +2918,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -2652,7 +2937,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2664,7 +2949,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2677,7 +2962,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -2693,7 +2978,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2705,7 +2990,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2718,7 +3003,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -2744,7 +3029,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2756,7 +3041,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2769,7 +3054,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 // Node is a machine of the cluster.
@@ -2822,7 +3107,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2834,7 +3119,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2847,7 +3132,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Node) GetId() string {
@@ -3003,7 +3288,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3300,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3313,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -3064,7 +3349,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3076,7 +3361,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3089,7 +3374,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -3135,7 +3420,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3147,7 +3432,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3160,7 +3445,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -3195,7 +3480,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3207,7 +3492,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3220,7 +3505,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -3241,7 +3526,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3253,7 +3538,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3266,7 +3551,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -3291,7 +3576,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3303,7 +3588,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3316,7 +3601,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodeToken) GetId() string {
@@ -3353,7 +3638,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3365,7 +3650,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3378,7 +3663,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -3404,7 +3689,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3416,7 +3701,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3429,7 +3714,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 // ListNodesRequest has no filters.
@@ -3443,7 +3728,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3455,7 +3740,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3468,7 +3753,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -3489,7 +3774,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +3786,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +3799,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3537,7 +3822,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3549,7 +3834,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3562,7 +3847,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3592,7 +3877,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3604,7 +3889,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3617,7 +3902,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -3652,7 +3937,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3664,7 +3949,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3677,7 +3962,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -3727,7 +4012,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3739,7 +4024,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3752,7 +4037,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -3798,7 +4083,7 @@ type SetNodeMaintenanceRequest struct {
 
 func (x *SetNodeMaintenanceRequest) Reset() {
 	*x = SetNodeMaintenanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3810,7 +4095,7 @@ func (x *SetNodeMaintenanceRequest) String() string {
 func (*SetNodeMaintenanceRequest) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3823,7 +4108,7 @@ func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
@@ -3860,7 +4145,7 @@ type SetNodeMaintenanceResponse struct {
 
 func (x *SetNodeMaintenanceResponse) Reset() {
 	*x = SetNodeMaintenanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3872,7 +4157,7 @@ func (x *SetNodeMaintenanceResponse) String() string {
 func (*SetNodeMaintenanceResponse) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3885,7 +4170,7 @@ func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SetNodeMaintenanceResponse) GetNode() *Node {
@@ -3918,7 +4203,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3930,7 +4215,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3943,7 +4228,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -3981,7 +4266,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3993,7 +4278,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4006,7 +4291,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -4034,7 +4319,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4046,7 +4331,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4059,7 +4344,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -4082,7 +4367,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4094,7 +4379,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4107,7 +4392,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -4179,7 +4464,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4191,7 +4476,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4204,7 +4489,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *Pool) GetName() string {
@@ -4399,7 +4684,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4411,7 +4696,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4424,7 +4709,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -4510,7 +4795,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4522,7 +4807,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4535,7 +4820,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -4565,7 +4850,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4577,7 +4862,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4590,7 +4875,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -4618,7 +4903,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4630,7 +4915,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4643,7 +4928,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -4664,7 +4949,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4676,7 +4961,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4689,7 +4974,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -4710,7 +4995,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +5007,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +5020,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -4758,7 +5043,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4770,7 +5055,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4783,7 +5068,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -4811,7 +5096,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4823,7 +5108,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4836,7 +5121,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -4864,7 +5149,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4876,7 +5161,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4889,7 +5174,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -4937,7 +5222,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4949,7 +5234,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4962,7 +5247,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -5007,7 +5292,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5019,7 +5304,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5032,7 +5317,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -5073,7 +5358,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5085,7 +5370,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5098,7 +5383,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -5158,7 +5443,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5170,7 +5455,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5183,7 +5468,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -5222,7 +5507,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5234,7 +5519,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5247,7 +5532,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -5286,7 +5571,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5583,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5596,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -5352,7 +5637,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5364,7 +5649,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5377,7 +5662,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -5434,7 +5719,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5446,7 +5731,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5459,7 +5744,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *PoolObject) GetName() string {
@@ -5549,7 +5834,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5561,7 +5846,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5574,7 +5859,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -5655,7 +5940,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5667,7 +5952,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5680,7 +5965,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -5736,7 +6021,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5748,7 +6033,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5761,7 +6046,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -5782,7 +6067,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5794,7 +6079,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5807,7 +6092,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -5830,7 +6115,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5842,7 +6127,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5855,7 +6140,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Zone) GetName() string {
@@ -5919,7 +6204,23 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"passphrase\"G\n" +
 	"\x15ConfirmRestoreRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x18\n" +
-	"\x16ConfirmRestoreResponse\"\x19\n" +
+	"\x16ConfirmRestoreResponse\"a\n" +
+	"\x17SetSecondNetworkRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
+	"\x06subnet\x18\x02 \x01(\tR\x06subnet\"\x1a\n" +
+	"\x18SetSecondNetworkResponse\"=\n" +
+	"\x17GetSecondNetworkRequest\x12\"\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"_\n" +
+	"\x18GetSecondNetworkResponse\x12\x16\n" +
+	"\x06subnet\x18\x01 \x01(\tR\x06subnet\x12+\n" +
+	"\x05links\x18\x02 \x03(\v2\x15.cairn.v1.NetworkLinkR\x05links\"\xa0\x01\n" +
+	"\vNetworkLink\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x18\n" +
+	"\aaddress\x18\x02 \x01(\tR\aaddress\x12\x12\n" +
+	"\x04peer\x18\x03 \x01(\tR\x04peer\x12!\n" +
+	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x14\n" +
+	"\x05first\x18\x05 \x01(\tR\x05first\x12\x16\n" +
+	"\x06second\x18\x06 \x01(\tR\x06second\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\x90\x02\n" +
 	"\x18GetClusterStatusResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -6296,13 +6597,14 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
 	"\x04Zone\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa4\n" +
-	"\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xda\v\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
 	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12Y\n" +
 	"\x10PlanStateBackups\x12!.cairn.v1.PlanStateBackupsRequest\x1a\".cairn.v1.PlanStateBackupsResponse\x12S\n" +
-	"\x0eConfirmRestore\x12\x1f.cairn.v1.ConfirmRestoreRequest\x1a .cairn.v1.ConfirmRestoreResponse\x12_\n" +
+	"\x0eConfirmRestore\x12\x1f.cairn.v1.ConfirmRestoreRequest\x1a .cairn.v1.ConfirmRestoreResponse\x12Y\n" +
+	"\x10SetSecondNetwork\x12!.cairn.v1.SetSecondNetworkRequest\x1a\".cairn.v1.SetSecondNetworkResponse\x12Y\n" +
+	"\x10GetSecondNetwork\x12!.cairn.v1.GetSecondNetworkRequest\x1a\".cairn.v1.GetSecondNetworkResponse\x12_\n" +
 	"\x12TransferLeadership\x12#.cairn.v1.TransferLeadershipRequest\x1a$.cairn.v1.TransferLeadershipResponse\x122\n" +
 	"\x03Why\x12\x14.cairn.v1.WhyRequest\x1a\x15.cairn.v1.WhyResponse\x12G\n" +
 	"\n" +
@@ -6351,7 +6653,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 87)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -6361,227 +6663,239 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*PlanStateBackupsResponse)(nil),   // 5: cairn.v1.PlanStateBackupsResponse
 	(*ConfirmRestoreRequest)(nil),      // 6: cairn.v1.ConfirmRestoreRequest
 	(*ConfirmRestoreResponse)(nil),     // 7: cairn.v1.ConfirmRestoreResponse
-	(*GetClusterStatusRequest)(nil),    // 8: cairn.v1.GetClusterStatusRequest
-	(*GetClusterStatusResponse)(nil),   // 9: cairn.v1.GetClusterStatusResponse
-	(*Member)(nil),                     // 10: cairn.v1.Member
-	(*TransferLeadershipRequest)(nil),  // 11: cairn.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 12: cairn.v1.TransferLeadershipResponse
-	(*WhyRequest)(nil),                 // 13: cairn.v1.WhyRequest
-	(*WhyResponse)(nil),                // 14: cairn.v1.WhyResponse
-	(*WhyLine)(nil),                    // 15: cairn.v1.WhyLine
-	(*GetHistoryRequest)(nil),          // 16: cairn.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),         // 17: cairn.v1.GetHistoryResponse
-	(*History)(nil),                    // 18: cairn.v1.History
-	(*GetActivityRequest)(nil),         // 19: cairn.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),        // 20: cairn.v1.GetActivityResponse
-	(*IORates)(nil),                    // 21: cairn.v1.IORates
-	(*ShareActivity)(nil),              // 22: cairn.v1.ShareActivity
-	(*ExplainPlacementRequest)(nil),    // 23: cairn.v1.ExplainPlacementRequest
-	(*ExplainPlacementResponse)(nil),   // 24: cairn.v1.ExplainPlacementResponse
-	(*PlacementVerdict)(nil),           // 25: cairn.v1.PlacementVerdict
-	(*PlacementTerm)(nil),              // 26: cairn.v1.PlacementTerm
-	(*SimulateLossRequest)(nil),        // 27: cairn.v1.SimulateLossRequest
-	(*SimulateLossResponse)(nil),       // 28: cairn.v1.SimulateLossResponse
-	(*LostReplica)(nil),                // 29: cairn.v1.LostReplica
-	(*PlanRebalanceRequest)(nil),       // 30: cairn.v1.PlanRebalanceRequest
-	(*PlanRebalanceResponse)(nil),      // 31: cairn.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),      // 32: cairn.v1.StartRebalanceRequest
-	(*StartRebalanceResponse)(nil),     // 33: cairn.v1.StartRebalanceResponse
-	(*Shift)(nil),                      // 34: cairn.v1.Shift
-	(*GetAuthorityRequest)(nil),        // 35: cairn.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),       // 36: cairn.v1.GetAuthorityResponse
-	(*Authority)(nil),                  // 37: cairn.v1.Authority
-	(*ReplaceAuthorityRequest)(nil),    // 38: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 39: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 40: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 41: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 42: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 43: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 44: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 45: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 46: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 47: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 48: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 49: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 50: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 51: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 52: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 53: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 54: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 55: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 56: cairn.v1.DrainNodeResponse
-	(*SetNodeMaintenanceRequest)(nil),  // 57: cairn.v1.SetNodeMaintenanceRequest
-	(*SetNodeMaintenanceResponse)(nil), // 58: cairn.v1.SetNodeMaintenanceResponse
-	(*RemoveNodeRequest)(nil),          // 59: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 60: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 61: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 62: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 63: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 64: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 65: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 66: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 67: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 68: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 69: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 70: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 71: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 72: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 73: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 74: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 75: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 76: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 77: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 78: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 79: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 80: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 81: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 82: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 83: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 84: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 85: cairn.v1.Zone
-	nil,                                // 86: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 87: cairn.v1.Condition
-	(*Mutation)(nil),                   // 88: cairn.v1.Mutation
-	(*Task)(nil),                       // 89: cairn.v1.Task
-	(*Read)(nil),                       // 90: cairn.v1.Read
-	(*Fault)(nil),                      // 91: cairn.v1.Fault
+	(*SetSecondNetworkRequest)(nil),    // 8: cairn.v1.SetSecondNetworkRequest
+	(*SetSecondNetworkResponse)(nil),   // 9: cairn.v1.SetSecondNetworkResponse
+	(*GetSecondNetworkRequest)(nil),    // 10: cairn.v1.GetSecondNetworkRequest
+	(*GetSecondNetworkResponse)(nil),   // 11: cairn.v1.GetSecondNetworkResponse
+	(*NetworkLink)(nil),                // 12: cairn.v1.NetworkLink
+	(*GetClusterStatusRequest)(nil),    // 13: cairn.v1.GetClusterStatusRequest
+	(*GetClusterStatusResponse)(nil),   // 14: cairn.v1.GetClusterStatusResponse
+	(*Member)(nil),                     // 15: cairn.v1.Member
+	(*TransferLeadershipRequest)(nil),  // 16: cairn.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 17: cairn.v1.TransferLeadershipResponse
+	(*WhyRequest)(nil),                 // 18: cairn.v1.WhyRequest
+	(*WhyResponse)(nil),                // 19: cairn.v1.WhyResponse
+	(*WhyLine)(nil),                    // 20: cairn.v1.WhyLine
+	(*GetHistoryRequest)(nil),          // 21: cairn.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),         // 22: cairn.v1.GetHistoryResponse
+	(*History)(nil),                    // 23: cairn.v1.History
+	(*GetActivityRequest)(nil),         // 24: cairn.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),        // 25: cairn.v1.GetActivityResponse
+	(*IORates)(nil),                    // 26: cairn.v1.IORates
+	(*ShareActivity)(nil),              // 27: cairn.v1.ShareActivity
+	(*ExplainPlacementRequest)(nil),    // 28: cairn.v1.ExplainPlacementRequest
+	(*ExplainPlacementResponse)(nil),   // 29: cairn.v1.ExplainPlacementResponse
+	(*PlacementVerdict)(nil),           // 30: cairn.v1.PlacementVerdict
+	(*PlacementTerm)(nil),              // 31: cairn.v1.PlacementTerm
+	(*SimulateLossRequest)(nil),        // 32: cairn.v1.SimulateLossRequest
+	(*SimulateLossResponse)(nil),       // 33: cairn.v1.SimulateLossResponse
+	(*LostReplica)(nil),                // 34: cairn.v1.LostReplica
+	(*PlanRebalanceRequest)(nil),       // 35: cairn.v1.PlanRebalanceRequest
+	(*PlanRebalanceResponse)(nil),      // 36: cairn.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),      // 37: cairn.v1.StartRebalanceRequest
+	(*StartRebalanceResponse)(nil),     // 38: cairn.v1.StartRebalanceResponse
+	(*Shift)(nil),                      // 39: cairn.v1.Shift
+	(*GetAuthorityRequest)(nil),        // 40: cairn.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),       // 41: cairn.v1.GetAuthorityResponse
+	(*Authority)(nil),                  // 42: cairn.v1.Authority
+	(*ReplaceAuthorityRequest)(nil),    // 43: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 44: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 45: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 46: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 47: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 48: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 49: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 50: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 51: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 52: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 53: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 54: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 55: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 56: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 57: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 58: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 59: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 60: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 61: cairn.v1.DrainNodeResponse
+	(*SetNodeMaintenanceRequest)(nil),  // 62: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 63: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 64: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 65: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 66: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 67: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 68: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 69: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 70: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 71: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 72: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 73: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 74: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 75: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 76: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 77: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 78: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 79: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 80: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 81: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 82: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 83: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 84: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 85: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 86: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 87: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 88: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 89: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 90: cairn.v1.Zone
+	nil,                                // 91: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 92: cairn.v1.Condition
+	(*Mutation)(nil),                   // 93: cairn.v1.Mutation
+	(*Read)(nil),                       // 94: cairn.v1.Read
+	(*Task)(nil),                       // 95: cairn.v1.Task
+	(*Fault)(nil),                      // 96: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	87, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
-	3,  // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
-	2,  // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
-	87, // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
-	88, // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	88, // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	10, // 6: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	88, // 7: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
-	15, // 8: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
-	18, // 9: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
-	21, // 10: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
-	22, // 11: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
-	22, // 12: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
-	21, // 13: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
-	25, // 14: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
-	26, // 15: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
-	29, // 16: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
-	34, // 17: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	88, // 18: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
-	34, // 19: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	89, // 20: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	90, // 21: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
-	37, // 22: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	88, // 23: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	88, // 24: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	86, // 25: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	87, // 26: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	43, // 27: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	88, // 28: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	90, // 29: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	48, // 30: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	88, // 31: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	90, // 32: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	42, // 33: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	90, // 34: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	42, // 35: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	63, // 36: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	88, // 37: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 38: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	88, // 39: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
-	42, // 40: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	88, // 41: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	91, // 42: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	87, // 43: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	88, // 44: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 45: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	88, // 46: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 47: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	90, // 48: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	63, // 49: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	90, // 50: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	63, // 51: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	88, // 52: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 53: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	88, // 54: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	63, // 55: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	80, // 56: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	88, // 57: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	80, // 58: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	89, // 59: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	81, // 60: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	82, // 61: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	90, // 62: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	85, // 63: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	8,  // 64: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,  // 65: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	4,  // 66: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
-	6,  // 67: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
-	11, // 68: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	13, // 69: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	16, // 70: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	19, // 71: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	23, // 72: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	27, // 73: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	30, // 74: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	32, // 75: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	35, // 76: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	38, // 77: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	40, // 78: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	83, // 79: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	44, // 80: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	46, // 81: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	49, // 82: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	51, // 83: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	53, // 84: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	55, // 85: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	57, // 86: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	59, // 87: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	61, // 88: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	68, // 89: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	70, // 90: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	64, // 91: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	66, // 92: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	72, // 93: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	74, // 94: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	76, // 95: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	78, // 96: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	9,  // 97: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,  // 98: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	5,  // 99: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
-	7,  // 100: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
-	12, // 101: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	14, // 102: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	17, // 103: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	20, // 104: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	24, // 105: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	28, // 106: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	31, // 107: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	33, // 108: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	36, // 109: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	39, // 110: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	41, // 111: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	84, // 112: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	45, // 113: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	47, // 114: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	50, // 115: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	52, // 116: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	54, // 117: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	56, // 118: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	58, // 119: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	60, // 120: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	62, // 121: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	69, // 122: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	71, // 123: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	65, // 124: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	67, // 125: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	73, // 126: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	75, // 127: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	77, // 128: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	79, // 129: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	97, // [97:130] is the sub-list for method output_type
-	64, // [64:97] is the sub-list for method input_type
-	64, // [64:64] is the sub-list for extension type_name
-	64, // [64:64] is the sub-list for extension extendee
-	0,  // [0:64] is the sub-list for field type_name
+	92,  // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	3,   // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
+	2,   // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
+	92,  // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
+	93,  // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	93,  // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	93,  // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	94,  // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
+	12,  // 8: cairn.v1.GetSecondNetworkResponse.links:type_name -> cairn.v1.NetworkLink
+	15,  // 9: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
+	93,  // 10: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	20,  // 11: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
+	23,  // 12: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
+	26,  // 13: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
+	27,  // 14: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
+	27,  // 15: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
+	26,  // 16: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
+	30,  // 17: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
+	31,  // 18: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
+	34,  // 19: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
+	39,  // 20: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	93,  // 21: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	39,  // 22: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	95,  // 23: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	94,  // 24: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	42,  // 25: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
+	93,  // 26: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	93,  // 27: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	91,  // 28: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	92,  // 29: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	48,  // 30: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	93,  // 31: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	94,  // 32: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	53,  // 33: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	93,  // 34: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	94,  // 35: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	47,  // 36: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	94,  // 37: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	47,  // 38: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	68,  // 39: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	93,  // 40: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	47,  // 41: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	93,  // 42: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	47,  // 43: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	93,  // 44: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	96,  // 45: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	92,  // 46: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	93,  // 47: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	68,  // 48: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	93,  // 49: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	68,  // 50: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	94,  // 51: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	68,  // 52: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	94,  // 53: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	68,  // 54: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	93,  // 55: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	68,  // 56: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	93,  // 57: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	68,  // 58: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	85,  // 59: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	93,  // 60: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	85,  // 61: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	95,  // 62: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	86,  // 63: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	87,  // 64: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	94,  // 65: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	90,  // 66: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	13,  // 67: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,   // 68: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	4,   // 69: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	6,   // 70: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	8,   // 71: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
+	10,  // 72: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
+	16,  // 73: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	18,  // 74: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	21,  // 75: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	24,  // 76: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	28,  // 77: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	32,  // 78: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	35,  // 79: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	37,  // 80: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	40,  // 81: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	43,  // 82: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	45,  // 83: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	88,  // 84: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	49,  // 85: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	51,  // 86: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	54,  // 87: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	56,  // 88: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	58,  // 89: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	60,  // 90: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	62,  // 91: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	64,  // 92: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	66,  // 93: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	73,  // 94: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	75,  // 95: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	69,  // 96: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	71,  // 97: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	77,  // 98: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	79,  // 99: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	81,  // 100: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	83,  // 101: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	14,  // 102: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,   // 103: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	5,   // 104: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	7,   // 105: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	9,   // 106: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
+	11,  // 107: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
+	17,  // 108: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	19,  // 109: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	22,  // 110: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	25,  // 111: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	29,  // 112: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	33,  // 113: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	36,  // 114: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	38,  // 115: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	41,  // 116: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	44,  // 117: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	46,  // 118: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	89,  // 119: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	50,  // 120: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	52,  // 121: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	55,  // 122: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	57,  // 123: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	59,  // 124: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	61,  // 125: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	63,  // 126: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	65,  // 127: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	67,  // 128: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	74,  // 129: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	76,  // 130: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	70,  // 131: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	72,  // 132: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	78,  // 133: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	80,  // 134: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	82,  // 135: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	84,  // 136: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	102, // [102:137] is the sub-list for method output_type
+	67,  // [67:102] is the sub-list for method input_type
+	67,  // [67:67] is the sub-list for extension type_name
+	67,  // [67:67] is the sub-list for extension extendee
+	0,   // [0:67] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -6596,7 +6910,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   87,
+			NumMessages:   92,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -23,6 +23,8 @@ const (
 	ClusterService_GetHealth_FullMethodName          = "/cairn.v1.ClusterService/GetHealth"
 	ClusterService_PlanStateBackups_FullMethodName   = "/cairn.v1.ClusterService/PlanStateBackups"
 	ClusterService_ConfirmRestore_FullMethodName     = "/cairn.v1.ClusterService/ConfirmRestore"
+	ClusterService_SetSecondNetwork_FullMethodName   = "/cairn.v1.ClusterService/SetSecondNetwork"
+	ClusterService_GetSecondNetwork_FullMethodName   = "/cairn.v1.ClusterService/GetSecondNetwork"
 	ClusterService_TransferLeadership_FullMethodName = "/cairn.v1.ClusterService/TransferLeadership"
 	ClusterService_Why_FullMethodName                = "/cairn.v1.ClusterService/Why"
 	ClusterService_GetHistory_FullMethodName         = "/cairn.v1.ClusterService/GetHistory"
@@ -54,6 +56,11 @@ type ClusterServiceClient interface {
 	PlanStateBackups(ctx context.Context, in *PlanStateBackupsRequest, opts ...grpc.CallOption) (*PlanStateBackupsResponse, error)
 	// ConfirmRestore lets a restored cluster create and delete backups again.
 	ConfirmRestore(ctx context.Context, in *ConfirmRestoreRequest, opts ...grpc.CallOption) (*ConfirmRestoreResponse, error)
+	// SetSecondNetwork names a subnet that replication prefers, and that replaces the first network
+	// between two nodes when that fails. Each node finds its own addresses in it.
+	SetSecondNetwork(ctx context.Context, in *SetSecondNetworkRequest, opts ...grpc.CallOption) (*SetSecondNetworkResponse, error)
+	// GetSecondNetwork returns that subnet, and the pairs of nodes that it connects.
+	GetSecondNetwork(ctx context.Context, in *GetSecondNetworkRequest, opts ...grpc.CallOption) (*GetSecondNetworkResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(ctx context.Context, in *TransferLeadershipRequest, opts ...grpc.CallOption) (*TransferLeadershipResponse, error)
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
@@ -131,6 +138,26 @@ func (c *clusterServiceClient) ConfirmRestore(ctx context.Context, in *ConfirmRe
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ConfirmRestoreResponse)
 	err := c.cc.Invoke(ctx, ClusterService_ConfirmRestore_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) SetSecondNetwork(ctx context.Context, in *SetSecondNetworkRequest, opts ...grpc.CallOption) (*SetSecondNetworkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetSecondNetworkResponse)
+	err := c.cc.Invoke(ctx, ClusterService_SetSecondNetwork_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) GetSecondNetwork(ctx context.Context, in *GetSecondNetworkRequest, opts ...grpc.CallOption) (*GetSecondNetworkResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetSecondNetworkResponse)
+	err := c.cc.Invoke(ctx, ClusterService_GetSecondNetwork_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -274,6 +301,11 @@ type ClusterServiceServer interface {
 	PlanStateBackups(context.Context, *PlanStateBackupsRequest) (*PlanStateBackupsResponse, error)
 	// ConfirmRestore lets a restored cluster create and delete backups again.
 	ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error)
+	// SetSecondNetwork names a subnet that replication prefers, and that replaces the first network
+	// between two nodes when that fails. Each node finds its own addresses in it.
+	SetSecondNetwork(context.Context, *SetSecondNetworkRequest) (*SetSecondNetworkResponse, error)
+	// GetSecondNetwork returns that subnet, and the pairs of nodes that it connects.
+	GetSecondNetwork(context.Context, *GetSecondNetworkRequest) (*GetSecondNetworkResponse, error)
 	// TransferLeadership moves the Raft leadership to another voter.
 	TransferLeadership(context.Context, *TransferLeadershipRequest) (*TransferLeadershipResponse, error)
 	// Why explains the state of a resource: its task, its lock holder, what it is waiting for, and
@@ -328,6 +360,12 @@ func (UnimplementedClusterServiceServer) PlanStateBackups(context.Context, *Plan
 }
 func (UnimplementedClusterServiceServer) ConfirmRestore(context.Context, *ConfirmRestoreRequest) (*ConfirmRestoreResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ConfirmRestore not implemented")
+}
+func (UnimplementedClusterServiceServer) SetSecondNetwork(context.Context, *SetSecondNetworkRequest) (*SetSecondNetworkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetSecondNetwork not implemented")
+}
+func (UnimplementedClusterServiceServer) GetSecondNetwork(context.Context, *GetSecondNetworkRequest) (*GetSecondNetworkResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetSecondNetwork not implemented")
 }
 func (UnimplementedClusterServiceServer) TransferLeadership(context.Context, *TransferLeadershipRequest) (*TransferLeadershipResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TransferLeadership not implemented")
@@ -454,6 +492,42 @@ func _ClusterService_ConfirmRestore_Handler(srv interface{}, ctx context.Context
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ClusterServiceServer).ConfirmRestore(ctx, req.(*ConfirmRestoreRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_SetSecondNetwork_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetSecondNetworkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).SetSecondNetwork(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_SetSecondNetwork_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).SetSecondNetwork(ctx, req.(*SetSecondNetworkRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_GetSecondNetwork_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetSecondNetworkRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).GetSecondNetwork(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_GetSecondNetwork_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).GetSecondNetwork(ctx, req.(*GetSecondNetworkRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -696,6 +770,14 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ConfirmRestore",
 			Handler:    _ClusterService_ConfirmRestore_Handler,
+		},
+		{
+			MethodName: "SetSecondNetwork",
+			Handler:    _ClusterService_SetSecondNetwork_Handler,
+		},
+		{
+			MethodName: "GetSecondNetwork",
+			Handler:    _ClusterService_GetSecondNetwork_Handler,
 		},
 		{
 			MethodName: "TransferLeadership",

@@ -380,8 +380,10 @@ type HeartbeatRequest struct {
 	// lease.
 	LogError string `protobuf:"bytes,9,opt,name=log_error,json=logError,proto3" json:"log_error,omitempty"`
 	// The results of the node's probes. Releases up to 0.3.0 do not probe.
-	Links         []*PeerLink `protobuf:"bytes,10,rep,name=links,proto3" json:"links,omitempty"`
-	Absences      []*Absence  `protobuf:"bytes,11,rep,name=absences,proto3" json:"absences,omitempty"`
+	Links    []*PeerLink `protobuf:"bytes,10,rep,name=links,proto3" json:"links,omitempty"`
+	Absences []*Absence  `protobuf:"bytes,11,rep,name=absences,proto3" json:"absences,omitempty"`
+	// The paths that the node avoids, if the cluster has a second network.
+	PathFaults    []*PathFault `protobuf:"bytes,12,rep,name=path_faults,json=pathFaults,proto3" json:"path_faults,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -493,6 +495,75 @@ func (x *HeartbeatRequest) GetAbsences() []*Absence {
 	return nil
 }
 
+func (x *HeartbeatRequest) GetPathFaults() []*PathFault {
+	if x != nil {
+		return x.PathFaults
+	}
+	return nil
+}
+
+// PathFault says that a node avoids one of the two networks to a peer.
+type PathFault struct {
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	NodeId   string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	IsSecond bool                   `protobuf:"varint,2,opt,name=is_second,json=isSecond,proto3" json:"is_second,omitempty"`
+	// False if the network works again, but has not done so for long enough.
+	IsBroken      bool `protobuf:"varint,3,opt,name=is_broken,json=isBroken,proto3" json:"is_broken,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PathFault) Reset() {
+	*x = PathFault{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PathFault) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PathFault) ProtoMessage() {}
+
+func (x *PathFault) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PathFault.ProtoReflect.Descriptor instead.
+func (*PathFault) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *PathFault) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *PathFault) GetIsSecond() bool {
+	if x != nil {
+		return x.IsSecond
+	}
+	return false
+}
+
+func (x *PathFault) GetIsBroken() bool {
+	if x != nil {
+		return x.IsBroken
+	}
+	return false
+}
+
 // Absence is a past period in which no lease rested on this voter's acknowledgement.
 type Absence struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -507,7 +578,7 @@ type Absence struct {
 
 func (x *Absence) Reset() {
 	*x = Absence{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -519,7 +590,7 @@ func (x *Absence) String() string {
 func (*Absence) ProtoMessage() {}
 
 func (x *Absence) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -532,7 +603,7 @@ func (x *Absence) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Absence.ProtoReflect.Descriptor instead.
 func (*Absence) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Absence) GetStartAgeNanos() int64 {
@@ -579,7 +650,7 @@ type PeerLink struct {
 
 func (x *PeerLink) Reset() {
 	*x = PeerLink{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -591,7 +662,7 @@ func (x *PeerLink) String() string {
 func (*PeerLink) ProtoMessage() {}
 
 func (x *PeerLink) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -604,7 +675,7 @@ func (x *PeerLink) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
 func (*PeerLink) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerLink) GetNodeId() string {
@@ -650,7 +721,7 @@ type PoolTelemetry struct {
 
 func (x *PoolTelemetry) Reset() {
 	*x = PoolTelemetry{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -662,7 +733,7 @@ func (x *PoolTelemetry) String() string {
 func (*PoolTelemetry) ProtoMessage() {}
 
 func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -675,7 +746,7 @@ func (x *PoolTelemetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolTelemetry.ProtoReflect.Descriptor instead.
 func (*PoolTelemetry) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PoolTelemetry) GetPoolId() string {
@@ -722,7 +793,7 @@ type HeartbeatResponse struct {
 
 func (x *HeartbeatResponse) Reset() {
 	*x = HeartbeatResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -734,7 +805,7 @@ func (x *HeartbeatResponse) String() string {
 func (*HeartbeatResponse) ProtoMessage() {}
 
 func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -747,7 +818,7 @@ func (x *HeartbeatResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeartbeatResponse.ProtoReflect.Descriptor instead.
 func (*HeartbeatResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *HeartbeatResponse) GetSequence() uint64 {
@@ -793,7 +864,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -805,7 +876,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -818,7 +889,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Process) GetId() string {
@@ -856,7 +927,7 @@ type HelloRequest struct {
 
 func (x *HelloRequest) Reset() {
 	*x = HelloRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -868,7 +939,7 @@ func (x *HelloRequest) String() string {
 func (*HelloRequest) ProtoMessage() {}
 
 func (x *HelloRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -881,7 +952,7 @@ func (x *HelloRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloRequest.ProtoReflect.Descriptor instead.
 func (*HelloRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *HelloRequest) GetProcess() *Process {
@@ -925,7 +996,7 @@ type HelloResponse struct {
 
 func (x *HelloResponse) Reset() {
 	*x = HelloResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -937,7 +1008,7 @@ func (x *HelloResponse) String() string {
 func (*HelloResponse) ProtoMessage() {}
 
 func (x *HelloResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -950,7 +1021,7 @@ func (x *HelloResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HelloResponse.ProtoReflect.Descriptor instead.
 func (*HelloResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *HelloResponse) GetNodeId() string {
@@ -1016,7 +1087,7 @@ type AnnounceRequest struct {
 
 func (x *AnnounceRequest) Reset() {
 	*x = AnnounceRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1028,7 +1099,7 @@ func (x *AnnounceRequest) String() string {
 func (*AnnounceRequest) ProtoMessage() {}
 
 func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1041,7 +1112,7 @@ func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
 func (*AnnounceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AnnounceRequest) GetRegisterNode() []byte {
@@ -1083,7 +1154,7 @@ type AnnounceResponse struct {
 
 func (x *AnnounceResponse) Reset() {
 	*x = AnnounceResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1095,7 +1166,7 @@ func (x *AnnounceResponse) String() string {
 func (*AnnounceResponse) ProtoMessage() {}
 
 func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1108,7 +1179,7 @@ func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
 func (*AnnounceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AnnounceResponse) GetIndex() uint64 {
@@ -1141,7 +1212,7 @@ type JoinRequest struct {
 
 func (x *JoinRequest) Reset() {
 	*x = JoinRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1153,7 +1224,7 @@ func (x *JoinRequest) String() string {
 func (*JoinRequest) ProtoMessage() {}
 
 func (x *JoinRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1166,7 +1237,7 @@ func (x *JoinRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinRequest.ProtoReflect.Descriptor instead.
 func (*JoinRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *JoinRequest) GetTokenId() string {
@@ -1246,7 +1317,7 @@ type JoinResponse struct {
 
 func (x *JoinResponse) Reset() {
 	*x = JoinResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1258,7 +1329,7 @@ func (x *JoinResponse) String() string {
 func (*JoinResponse) ProtoMessage() {}
 
 func (x *JoinResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1271,7 +1342,7 @@ func (x *JoinResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use JoinResponse.ProtoReflect.Descriptor instead.
 func (*JoinResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *JoinResponse) GetCertificate() []byte {
@@ -1371,7 +1442,7 @@ type ClusterInfo struct {
 
 func (x *ClusterInfo) Reset() {
 	*x = ClusterInfo{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1383,7 +1454,7 @@ func (x *ClusterInfo) String() string {
 func (*ClusterInfo) ProtoMessage() {}
 
 func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1396,7 +1467,7 @@ func (x *ClusterInfo) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClusterInfo.ProtoReflect.Descriptor instead.
 func (*ClusterInfo) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ClusterInfo) GetId() string {
@@ -1437,7 +1508,7 @@ type AdmitRequest struct {
 
 func (x *AdmitRequest) Reset() {
 	*x = AdmitRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1449,7 +1520,7 @@ func (x *AdmitRequest) String() string {
 func (*AdmitRequest) ProtoMessage() {}
 
 func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1462,7 +1533,7 @@ func (x *AdmitRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitRequest.ProtoReflect.Descriptor instead.
 func (*AdmitRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *AdmitRequest) GetRequest() *JoinRequest {
@@ -1482,7 +1553,7 @@ type AdmitResponse struct {
 
 func (x *AdmitResponse) Reset() {
 	*x = AdmitResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1494,7 +1565,7 @@ func (x *AdmitResponse) String() string {
 func (*AdmitResponse) ProtoMessage() {}
 
 func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1507,7 +1578,7 @@ func (x *AdmitResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AdmitResponse.ProtoReflect.Descriptor instead.
 func (*AdmitResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *AdmitResponse) GetResponse() *JoinResponse {
@@ -1528,7 +1599,7 @@ type RenewCertificateRequest struct {
 
 func (x *RenewCertificateRequest) Reset() {
 	*x = RenewCertificateRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1540,7 +1611,7 @@ func (x *RenewCertificateRequest) String() string {
 func (*RenewCertificateRequest) ProtoMessage() {}
 
 func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1553,7 +1624,7 @@ func (x *RenewCertificateRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateRequest.ProtoReflect.Descriptor instead.
 func (*RenewCertificateRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *RenewCertificateRequest) GetCertificateRequest() []byte {
@@ -1574,7 +1645,7 @@ type RenewCertificateResponse struct {
 
 func (x *RenewCertificateResponse) Reset() {
 	*x = RenewCertificateResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1586,7 +1657,7 @@ func (x *RenewCertificateResponse) String() string {
 func (*RenewCertificateResponse) ProtoMessage() {}
 
 func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1599,7 +1670,7 @@ func (x *RenewCertificateResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewCertificateResponse.ProtoReflect.Descriptor instead.
 func (*RenewCertificateResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *RenewCertificateResponse) GetCertificate() []byte {
@@ -1623,7 +1694,7 @@ type TakeAuthorityRequest struct {
 
 func (x *TakeAuthorityRequest) Reset() {
 	*x = TakeAuthorityRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1635,7 +1706,7 @@ func (x *TakeAuthorityRequest) String() string {
 func (*TakeAuthorityRequest) ProtoMessage() {}
 
 func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[23]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1648,7 +1719,7 @@ func (x *TakeAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *TakeAuthorityRequest) GetCertificatePem() []byte {
@@ -1681,7 +1752,7 @@ type TakeAuthorityResponse struct {
 
 func (x *TakeAuthorityResponse) Reset() {
 	*x = TakeAuthorityResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1693,7 +1764,7 @@ func (x *TakeAuthorityResponse) String() string {
 func (*TakeAuthorityResponse) ProtoMessage() {}
 
 func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[24]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1706,7 +1777,7 @@ func (x *TakeAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TakeAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*TakeAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 // BackupRequest asks for a backup.
@@ -1718,7 +1789,7 @@ type BackupRequest struct {
 
 func (x *BackupRequest) Reset() {
 	*x = BackupRequest{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1730,7 +1801,7 @@ func (x *BackupRequest) String() string {
 func (*BackupRequest) ProtoMessage() {}
 
 func (x *BackupRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[25]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1743,7 +1814,7 @@ func (x *BackupRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupRequest.ProtoReflect.Descriptor instead.
 func (*BackupRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 // BackupResponse is the next part of a backup.
@@ -1756,7 +1827,7 @@ type BackupResponse struct {
 
 func (x *BackupResponse) Reset() {
 	*x = BackupResponse{}
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1768,7 +1839,7 @@ func (x *BackupResponse) String() string {
 func (*BackupResponse) ProtoMessage() {}
 
 func (x *BackupResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_peer_proto_msgTypes[26]
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1781,7 +1852,7 @@ func (x *BackupResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BackupResponse.ProtoReflect.Descriptor instead.
 func (*BackupResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{26}
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *BackupResponse) GetData() []byte {
@@ -1818,7 +1889,7 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\arefused\x18\x01 \x01(\v2\x16.cairn.peer.v1.FailureR\arefused\"\x12\n" +
 	"\x10ReadIndexRequest\")\n" +
 	"\x11ReadIndexResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\xa9\x03\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xe4\x03\n" +
 	"\x10HeartbeatRequest\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12\x1b\n" +
 	"\twall_time\x18\x02 \x01(\x03R\bwallTime\x122\n" +
@@ -1832,7 +1903,13 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\tlog_error\x18\t \x01(\tR\blogError\x12-\n" +
 	"\x05links\x18\n" +
 	" \x03(\v2\x17.cairn.peer.v1.PeerLinkR\x05links\x122\n" +
-	"\babsences\x18\v \x03(\v2\x16.cairn.peer.v1.AbsenceR\babsences\"\x8e\x01\n" +
+	"\babsences\x18\v \x03(\v2\x16.cairn.peer.v1.AbsenceR\babsences\x129\n" +
+	"\vpath_faults\x18\f \x03(\v2\x18.cairn.peer.v1.PathFaultR\n" +
+	"pathFaults\"^\n" +
+	"\tPathFault\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x1b\n" +
+	"\tis_second\x18\x02 \x01(\bR\bisSecond\x12\x1b\n" +
+	"\tis_broken\x18\x03 \x01(\bR\bisBroken\"\x8e\x01\n" +
 	"\aAbsence\x12&\n" +
 	"\x0fstart_age_nanos\x18\x01 \x01(\x03R\rstartAgeNanos\x12\"\n" +
 	"\rend_age_nanos\x18\x02 \x01(\x03R\vendAgeNanos\x12\x1f\n" +
@@ -1952,7 +2029,7 @@ func file_cairn_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_peer_proto_rawDescData
 }
 
-var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
 var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*Failure)(nil),                  // 0: cairn.peer.v1.Failure
 	(*ApplyRequest)(nil),             // 1: cairn.peer.v1.ApplyRequest
@@ -1961,68 +2038,70 @@ var file_cairn_peer_v1_peer_proto_goTypes = []any{
 	(*ReadIndexRequest)(nil),         // 4: cairn.peer.v1.ReadIndexRequest
 	(*ReadIndexResponse)(nil),        // 5: cairn.peer.v1.ReadIndexResponse
 	(*HeartbeatRequest)(nil),         // 6: cairn.peer.v1.HeartbeatRequest
-	(*Absence)(nil),                  // 7: cairn.peer.v1.Absence
-	(*PeerLink)(nil),                 // 8: cairn.peer.v1.PeerLink
-	(*PoolTelemetry)(nil),            // 9: cairn.peer.v1.PoolTelemetry
-	(*HeartbeatResponse)(nil),        // 10: cairn.peer.v1.HeartbeatResponse
-	(*Process)(nil),                  // 11: cairn.peer.v1.Process
-	(*HelloRequest)(nil),             // 12: cairn.peer.v1.HelloRequest
-	(*HelloResponse)(nil),            // 13: cairn.peer.v1.HelloResponse
-	(*AnnounceRequest)(nil),          // 14: cairn.peer.v1.AnnounceRequest
-	(*AnnounceResponse)(nil),         // 15: cairn.peer.v1.AnnounceResponse
-	(*JoinRequest)(nil),              // 16: cairn.peer.v1.JoinRequest
-	(*JoinResponse)(nil),             // 17: cairn.peer.v1.JoinResponse
-	(*ClusterInfo)(nil),              // 18: cairn.peer.v1.ClusterInfo
-	(*AdmitRequest)(nil),             // 19: cairn.peer.v1.AdmitRequest
-	(*AdmitResponse)(nil),            // 20: cairn.peer.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),  // 21: cairn.peer.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 22: cairn.peer.v1.RenewCertificateResponse
-	(*TakeAuthorityRequest)(nil),     // 23: cairn.peer.v1.TakeAuthorityRequest
-	(*TakeAuthorityResponse)(nil),    // 24: cairn.peer.v1.TakeAuthorityResponse
-	(*BackupRequest)(nil),            // 25: cairn.peer.v1.BackupRequest
-	(*BackupResponse)(nil),           // 26: cairn.peer.v1.BackupResponse
-	nil,                              // 27: cairn.peer.v1.Failure.ArgumentsEntry
+	(*PathFault)(nil),                // 7: cairn.peer.v1.PathFault
+	(*Absence)(nil),                  // 8: cairn.peer.v1.Absence
+	(*PeerLink)(nil),                 // 9: cairn.peer.v1.PeerLink
+	(*PoolTelemetry)(nil),            // 10: cairn.peer.v1.PoolTelemetry
+	(*HeartbeatResponse)(nil),        // 11: cairn.peer.v1.HeartbeatResponse
+	(*Process)(nil),                  // 12: cairn.peer.v1.Process
+	(*HelloRequest)(nil),             // 13: cairn.peer.v1.HelloRequest
+	(*HelloResponse)(nil),            // 14: cairn.peer.v1.HelloResponse
+	(*AnnounceRequest)(nil),          // 15: cairn.peer.v1.AnnounceRequest
+	(*AnnounceResponse)(nil),         // 16: cairn.peer.v1.AnnounceResponse
+	(*JoinRequest)(nil),              // 17: cairn.peer.v1.JoinRequest
+	(*JoinResponse)(nil),             // 18: cairn.peer.v1.JoinResponse
+	(*ClusterInfo)(nil),              // 19: cairn.peer.v1.ClusterInfo
+	(*AdmitRequest)(nil),             // 20: cairn.peer.v1.AdmitRequest
+	(*AdmitResponse)(nil),            // 21: cairn.peer.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),  // 22: cairn.peer.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil), // 23: cairn.peer.v1.RenewCertificateResponse
+	(*TakeAuthorityRequest)(nil),     // 24: cairn.peer.v1.TakeAuthorityRequest
+	(*TakeAuthorityResponse)(nil),    // 25: cairn.peer.v1.TakeAuthorityResponse
+	(*BackupRequest)(nil),            // 26: cairn.peer.v1.BackupRequest
+	(*BackupResponse)(nil),           // 27: cairn.peer.v1.BackupResponse
+	nil,                              // 28: cairn.peer.v1.Failure.ArgumentsEntry
 }
 var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
-	27, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
+	28, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
 	0,  // 1: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
 	0,  // 2: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
 	3,  // 3: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
 	0,  // 4: cairn.peer.v1.PartResult.refused:type_name -> cairn.peer.v1.Failure
-	9,  // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
-	8,  // 6: cairn.peer.v1.HeartbeatRequest.links:type_name -> cairn.peer.v1.PeerLink
-	7,  // 7: cairn.peer.v1.HeartbeatRequest.absences:type_name -> cairn.peer.v1.Absence
-	11, // 8: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
-	11, // 9: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
-	18, // 10: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
-	0,  // 11: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
-	16, // 12: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
-	17, // 13: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
-	1,  // 14: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
-	4,  // 15: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
-	6,  // 16: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
-	12, // 17: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
-	14, // 18: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
-	19, // 19: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
-	21, // 20: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
-	23, // 21: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
-	25, // 22: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
-	16, // 23: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
-	2,  // 24: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
-	5,  // 25: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
-	10, // 26: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
-	13, // 27: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
-	15, // 28: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
-	20, // 29: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
-	22, // 30: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
-	24, // 31: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
-	26, // 32: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
-	17, // 33: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
-	24, // [24:34] is the sub-list for method output_type
-	14, // [14:24] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	10, // 5: cairn.peer.v1.HeartbeatRequest.pools:type_name -> cairn.peer.v1.PoolTelemetry
+	9,  // 6: cairn.peer.v1.HeartbeatRequest.links:type_name -> cairn.peer.v1.PeerLink
+	8,  // 7: cairn.peer.v1.HeartbeatRequest.absences:type_name -> cairn.peer.v1.Absence
+	7,  // 8: cairn.peer.v1.HeartbeatRequest.path_faults:type_name -> cairn.peer.v1.PathFault
+	12, // 9: cairn.peer.v1.HelloRequest.process:type_name -> cairn.peer.v1.Process
+	12, // 10: cairn.peer.v1.AnnounceRequest.process:type_name -> cairn.peer.v1.Process
+	19, // 11: cairn.peer.v1.JoinResponse.cluster:type_name -> cairn.peer.v1.ClusterInfo
+	0,  // 12: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
+	17, // 13: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
+	18, // 14: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
+	1,  // 15: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
+	4,  // 16: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
+	6,  // 17: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
+	13, // 18: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
+	15, // 19: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
+	20, // 20: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
+	22, // 21: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
+	24, // 22: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
+	26, // 23: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
+	17, // 24: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
+	2,  // 25: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
+	5,  // 26: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
+	11, // 27: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
+	14, // 28: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
+	16, // 29: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
+	21, // 30: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
+	23, // 31: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
+	25, // 32: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
+	27, // 33: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
+	18, // 34: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
+	25, // [25:35] is the sub-list for method output_type
+	15, // [15:25] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_peer_proto_init() }
@@ -2036,7 +2115,7 @@ func file_cairn_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_peer_proto_rawDesc), len(file_cairn_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   29,
 			NumExtensions: 0,
 			NumServices:   2,
 		},
