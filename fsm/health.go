@@ -125,6 +125,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 	if set := v.MirrorSet(s.ID); set != nil {
 		noun, needed = "mirror", set.MinCopies
 	}
+	awaited := v.describeAwaitedReplicas(s)
 	for r := range v.ReplicasOf(s.ID) {
 		if r.Role != cairn.RoleStandby || r.Want.Presence != cairn.Present || r.Want.IsConversionTarget {
 			continue
@@ -143,6 +144,9 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			c.Message, c.Since = standby+": "+pool.Fault.Message, pool.Fault.At
 		case !r.Have.Fault.Healthy():
 			c.Message, c.Since = standby+": "+r.Have.Fault.Message, r.Have.Fault.At
+		case awaited != "" && !r.IsAsync:
+			c.Reason, c.Since = cairn.ReasonStandbyStale, s.Fault.At
+			c.Message = standby + " waits for " + awaited + ": it may lack acknowledged writes, and must not serve older data"
 		case r.State == cairn.ReplicaInSync:
 			cause, since := fitness.Explain(v, r, fitness.Rate(v, r)&reportedDefects(pool))
 			if cause == "" {

@@ -63,11 +63,15 @@ func TestRebalanceUsesNewDisksOfThreeNodes(t *testing.T) {
 }
 
 func TestRemovedSpareIsReportedIfThereIsRoom(t *testing.T) {
-	for zones, want := range map[string]cairn.Health{"mmm": cairn.HealthHealthy, "mmmm": cairn.HealthAtRisk} {
+	for zones, want := range map[string]cairn.Health{"mm": cairn.HealthHealthy, "mmm": cairn.HealthAtRisk} {
 		f := newZonedCluster(t, zones)
-		id := f.createMirrored(t, newCreation("a", cairn.MirroredType).Share, 1, 2, 3).ID
-		f.mustApply(t, &fsm.DrainNode{Node: "n3", Draining: true})
-		f.mustApply(t, &fsm.RemoveReplica{Replica: slices.Collect(f.machine.View().ReplicasOn("n3"))[0].ID})
+		share := newCreation("a", cairn.ReplicatedType).Share
+		share.Format = cairn.FormatFiles
+		id := share.ID
+		f.mustApply(t, &fsm.CreateShare{Share: share, Replicas: []fsm.Placement{{ID: "a-1", Pool: "n1/data"}, {ID: "a-2", Pool: "n2/data"}}})
+		f.reportCreated(t, id)
+		f.mustApply(t, &fsm.DrainNode{Node: "n2", Draining: true})
+		f.mustApply(t, &fsm.RemoveReplica{Replica: "a-2"})
 		v := f.machine.View()
 		if own, all := ShareConditions(v, v.Share(id)), slices.Collect(Conditions(v)); cairn.HealthOf(own) != want || cairn.HealthOf(all) != want {
 			t.Errorf("%d nodes: conditions %+v and %+v, want %s", len(zones), own, all, want)

@@ -167,7 +167,7 @@ func ShareConditions(v *fsm.View, share *cairn.Share) []cairn.Condition {
 	for i, c := range all {
 		all[i] = explainMissingReplica(v, c)
 	}
-	if c, ok := spareCondition(v, share); ok {
+	if c, ok := marginCondition(v, share); ok {
 		all = append(all, c)
 		slices.SortStableFunc(all, func(a, b cairn.Condition) int { return b.Health.Severity() - a.Health.Severity() })
 	}
@@ -180,13 +180,17 @@ func ShareConditions(v *fsm.View, share *cairn.Share) []cairn.Condition {
 // Conditions is [fsm.View.Conditions] with the conditions that depend on placement.
 func Conditions(v *fsm.View) iter.Seq[cairn.Condition] {
 	return func(yield func(cairn.Condition) bool) {
+		var unhealthy []cairn.ShareID
 		for c := range v.Conditions() {
 			if !yield(explainMissingReplica(v, c)) {
 				return
 			}
+			if c.Reason == cairn.ReasonStandbyFault {
+				unhealthy = append(unhealthy, cairn.ShareID(c.Resource.ID))
+			}
 		}
-		for _, share := range v.ReducedShares() {
-			if c, ok := spareCondition(v, share); ok && !yield(c) {
+		for _, id := range sharesThatMayLackMargin(v, unhealthy) {
+			if c, ok := marginCondition(v, v.Share(id)); ok && !yield(c) {
 				return
 			}
 		}

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -44,23 +43,20 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	}
 	isClusterWide := project == "" && who.boundProject() == ""
 	all := quorumConditions(v, status, s.cfg.Self, hasQuorum, isClusterWide)
+	isSelected := func(p cairn.ProjectID) bool { return (project == "" || p == project) && who.canSee(p) }
 	if isClusterWide {
 		all = append(all, s.certificateConditions(v)...)
+	} else if hasQuorum {
+		all = projectQuorumConditions(v, status, isSelected)
 	}
 	for c := range placement.Conditions(v) {
-		if (project == "" || c.Project == project) && who.canSee(c.Project) {
+		if isSelected(c.Project) {
 			all = append(all, c)
 		}
 	}
-	// List the health conditions of nodes and pools first, because they cause the conditions of
-	// shares.
-	rank := func(c cairn.Condition) int { return min(len(c.Project), 1) }
-	slices.SortStableFunc(all, func(a, b cairn.Condition) int {
-		return cmp.Or(rank(a)-rank(b), b.Health.Severity()-a.Health.Severity(), cmp.Compare(a.Project, b.Project), cmp.Compare(a.Resource.Name, b.Resource.Name))
-	})
-	count := min(len(all), maxConditions)
-	response := &pb.GetHealthResponse{
-		Health: string(overallHealth(all)), Conditions: conditionsPB(all[:count]), Omitted: int64(len(all) - count), Scope: clusterRef(v).String(),
+	response := &pb.GetHealthResponse{Health: string(overallHealth(all)), Scope: clusterRef(v).String()}
+	if err := listConditions(response, all, req); err != nil {
+		return nil, err
 	}
 	if project != "" {
 		response.Scope = "project/" + string(project)
@@ -68,6 +64,9 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 		response.Scope = "project/" + allProjects
 	} else {
 		response.StateBackups = stateBackupsPB(v.StateBackups())
+	}
+	if isClusterWide && hasQuorum {
+		response.Notes = twoVoterNotes(v, status)
 	}
 	return response, nil
 }
@@ -121,6 +120,9 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 	case detailed && up < voters && up <= voters/2+1:
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk
 		c.Message = fmt.Sprintf("%d of %d voters are up; one more failure stops all changes and failovers", up, voters)
+		if hasSharesThatNeedQuorum(v, anyProject) {
+			c.Message += stopsFailoverShares
+		}
 	case detailed && raft.MissingVoters > 0:
 		want := voters + raft.MissingVoters
 		c.Health, c.Reason = cairn.HealthDegraded, cairn.ReasonTooFewVoters
@@ -129,6 +131,9 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 			c.Health = cairn.HealthAtRisk
 			c.Message += "; the failure of a voter stops all changes and failovers"
 		}
+	case detailed && voters == 2 && hasSharesThatNeedQuorum(v, anyProject):
+		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonTwoVoters
+		c.Message = "the cluster has two voters; the failure of either stops all changes and failovers" + stopsFailoverShares
 	default:
 		return nil
 	}
@@ -168,6 +173,8 @@ func remediationAdvice(c cairn.Condition) string {
 	switch c.Reason {
 	case cairn.ReasonNoLeader, cairn.ReasonQuorumAtRisk:
 		return "an operator must start the voters that are down, or repair their network: cairn cluster status"
+	case cairn.ReasonTwoVoters:
+		return "an operator must " + addVoterAdvice + ": cairn node token create --help"
 	case cairn.ReasonTooFewVoters:
 		return "wait a few seconds; if the node still cannot vote, an operator must check its network and log: cairn cluster status"
 	case cairn.ReasonNodeDown:
@@ -201,7 +208,11 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonReplicaMissing:
 		return "the cluster adds the replica when a pool has room; start or add a node, or lower the number with set --replicas: cairn replica list " + target
 	case cairn.ReasonNoSpareReplica:
-		return "add a replica, or accept the number that it has with set --replicas: cairn replica list " + target
+		return "add a replica; on two nodes, change a synchronous type to pair or pair-share; or accept a single replica with set --replicas: cairn replica list " + target
+	case cairn.ReasonSingleCopy:
+		return "start the node of its mirror and let that catch up, or add a replica; if one copy is intended, change its type to local or local-share: cairn replica list " + target
+	case cairn.ReasonStandbyStale:
+		return "start that node or repair that pool, and nothing is lost; if it is lost for good, a forced promotion gives up those writes: cairn why " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.ReasonResuming:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -22,6 +23,8 @@ const (
 	exitUnknown  = 3
 )
 
+const healthPageSize = 1000
+
 // exitCodeError makes cairn status or cairn diff exit with a specific code. err is nil if the
 // command printed its result.
 type exitCodeError struct {
@@ -32,15 +35,17 @@ type exitCodeError struct {
 func (e *exitCodeError) Error() string { return fmt.Sprintf("status: exit code %d", e.code) }
 
 func (a *App) newStatusCmd() *cobra.Command {
+	var listsAll bool
 	cmd := a.newCommand(commandSpec{
 		use: "status", short: "Show whether the cluster is healthy, and what to do if it is not", features: withOutput | withProject,
 		long: `Show the overall health of the cluster, then each problem and the next step to fix it. This works without a quorum. With
---project, or for a user who is bound to a project, the result covers that project's shares, volumes and groups.
+--project, or for a user who is bound to a project, the result covers that project's shares, volumes and groups. A cause that
+affects more than three of them is shown once, with their number; --all lists each.
 
 Exit codes follow the convention of monitoring plugins: 0 healthy; 1 degraded; 2 at risk or unavailable; 3 unknown, for
 example because no node responds.`,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			resp, err := r.GetHealth(ctx, &pb.GetHealthRequest{})
+			resp, err := r.readHealth(ctx, listsAll)
 			if err != nil {
 				return err
 			}
@@ -56,6 +61,7 @@ example because no node responds.`,
 			return &exitCodeError{code: exitCritical}
 		},
 	})
+	cmd.Flags().BoolVar(&listsAll, "all", false, "list every problem of every share, volume and group")
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := run(cmd, args)
@@ -65,6 +71,20 @@ example because no node responds.`,
 		return &exitCodeError{code: exitUnknown, err: err}
 	}
 	return cmd
+}
+
+// readHealth returns the health with its causes, or with all its conditions.
+func (r *runner) readHealth(ctx context.Context, listsAll bool) (*pb.GetHealthResponse, error) {
+	if !listsAll {
+		return r.GetHealth(ctx, &pb.GetHealthRequest{})
+	}
+	resp, err := r.GetHealth(ctx, &pb.GetHealthRequest{PageSize: healthPageSize})
+	for err == nil && resp.GetNextPageToken() != "" {
+		var page *pb.GetHealthResponse
+		page, err = r.GetHealth(ctx, &pb.GetHealthRequest{PageSize: healthPageSize, PageToken: resp.GetNextPageToken()})
+		resp.Conditions, resp.NextPageToken = append(resp.Conditions, page.GetConditions()...), page.GetNextPageToken()
+	}
+	return resp, err
 }
 
 func newHealthResult(resp *pb.GetHealthResponse) result {
@@ -78,23 +98,55 @@ func newHealthResult(resp *pb.GetHealthResponse) result {
 	}
 	res.text = func(out *bytes.Buffer, p printer) {
 		fmt.Fprintf(out, "%s is %s\n", strings.Replace(resp.GetScope(), "/", " ", 1), formatHealth(resp.GetHealth()))
-		for _, c := range resp.GetConditions() {
-			resource := c.GetResource()
-			if c.GetProject() != "" {
-				resource += " in project " + c.GetProject()
+		causes, omitted := resp.GetCauses(), resp.GetOmittedFromCauses()
+		if len(causes) == 0 { // The request has asked for all, or the node runs an older release.
+			for _, c := range resp.GetConditions() {
+				causes = append(causes, &pb.HealthCause{First: c, Count: 1})
 			}
-			fmt.Fprintf(out, "\n%s: %s\n", resource, sanitizeLine(formatCondition(p.formatter, c)))
-			if c.GetLastSuccess() != "" {
-				fmt.Fprintf(out, "  last run without an error: %s\n", p.formatTime(c.GetLastSuccess()))
-			}
-			fmt.Fprintf(out, "  next step: %s\n", c.GetNextStep())
+			omitted = resp.GetOmitted()
 		}
-		if n := resp.GetOmitted(); n > 0 {
-			fmt.Fprintf(out, "\nand %d more; --project narrows the list\n", n)
+		for _, cause := range causes {
+			writeCause(out, p.formatter, cause)
+		}
+		if omitted > 0 {
+			fmt.Fprintf(out, "\nand %d more; --project narrows the list\n", omitted)
+		}
+		if len(resp.GetCauses()) > 0 && (omitted > 0 || slices.ContainsFunc(causes, func(c *pb.HealthCause) bool { return c.GetCount() > 1 })) {
+			out.WriteString("\nto list each problem, repeat the command with --all\n")
+		}
+		for _, note := range resp.GetNotes() {
+			fmt.Fprintf(out, "\nnote: %s\n", sanitizeLine(note))
 		}
 		writeStateBackups(out, p.formatter, resp.GetStateBackups())
 	}
 	return res
+}
+
+func writeCause(out *bytes.Buffer, f formatter, cause *pb.HealthCause) {
+	c := cause.GetFirst()
+	resource := c.GetResource()
+	if c.GetProject() != "" {
+		resource += " in project " + c.GetProject()
+	}
+	if cause.GetCount() > 1 {
+		kind, _, _ := strings.Cut(c.GetResource(), "/")
+		resource = fmt.Sprintf("%d %ss", cause.GetCount(), kind)
+	}
+	fmt.Fprintf(out, "\n%s: %s\n", resource, sanitizeLine(formatCondition(f, c)))
+	if cause.GetCount() > 1 {
+		names := strings.Join(cause.GetExamples(), ", ")
+		if more := cause.GetCount() - int64(len(cause.GetExamples())); more > 0 {
+			names += fmt.Sprintf(" and %d more", more)
+		}
+		if cause.GetVaried() {
+			names += ", with different messages"
+		}
+		fmt.Fprintf(out, "  affected: %s\n", names)
+	}
+	if c.GetLastSuccess() != "" {
+		fmt.Fprintf(out, "  last run without an error: %s\n", f.formatTime(c.GetLastSuccess()))
+	}
+	fmt.Fprintf(out, "  next step: %s\n", c.GetNextStep())
 }
 
 func formatHealth(health string) string { return strings.ReplaceAll(health, "_", " ") }

@@ -2,6 +2,7 @@ package alerts
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -94,13 +95,41 @@ func writeItems(b *strings.Builder, heading string, items []Item) {
 	if len(items) > 0 {
 		fmt.Fprintf(b, "\n%s:\n", heading)
 	}
-	for _, item := range items {
-		fmt.Fprintf(b, "- %s: %s: %s\n", item.describeResource(), describeHealth(item.Health), item.Message)
-		if item.Count > 1 {
-			fmt.Fprintf(b, "  and %d more of this kind\n", item.Count-1)
+	for _, group := range groupItems(items) {
+		first, more := group[0], group[0].Count-1
+		fmt.Fprintf(b, "- %s: %s: %s\n", first.describeResource(), describeHealth(first.Health), first.Message)
+		var names []string
+		for _, item := range group[1:] {
+			name := item.Resource
+			if item.Project != first.Project {
+				name = item.describeResource()
+			}
+			names, more = append(names, name), more+item.Count
 		}
-		if item.NextStep != "" {
-			fmt.Fprintf(b, "  next step: %s\n", item.NextStep)
+		switch {
+		case len(names) > 0:
+			fmt.Fprintf(b, "  and %d more of this kind, including %s\n", more, strings.Join(names, ", "))
+		case more > 0:
+			fmt.Fprintf(b, "  and %d more of this kind\n", more)
+		}
+		if first.NextStep != "" {
+			fmt.Fprintf(b, "  next step: %s\n", first.NextStep)
 		}
 	}
+}
+
+// groupItems groups the items of projects that differ only in their resource, so that a mail has each
+// cause once.
+func groupItems(items []Item) (groups [][]Item) {
+	for _, item := range items {
+		at := slices.IndexFunc(groups, func(group []Item) bool {
+			first := group[0]
+			return item.Project != "" && first.Project != "" && first.Health == item.Health && first.Reason == item.Reason && first.Message == item.Message
+		})
+		if at < 0 {
+			at, groups = len(groups), append(groups, nil)
+		}
+		groups[at] = append(groups[at], item)
+	}
+	return groups
 }

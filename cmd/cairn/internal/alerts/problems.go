@@ -48,7 +48,7 @@ func (all problems) sorted() []cairn.Problem {
 
 func classOf(c cairn.Condition) string {
 	switch c.Reason {
-	case cairn.ReasonQuorumAtRisk, cairn.ReasonTooFewVoters, cairn.ReasonStandbyDown, cairn.ReasonStandbyFault, cairn.ReasonStandbysApart,
+	case cairn.ReasonQuorumAtRisk, cairn.ReasonTooFewVoters, cairn.ReasonTwoVoters, cairn.ReasonStandbyDown, cairn.ReasonStandbyFault, cairn.ReasonStandbysApart,
 		cairn.ReasonStandbyOutOfSync, cairn.ReasonReplicaMissing, cairn.ReasonNoSpareReplica, cairn.ReasonZoneAtRisk, cairn.LoopReplication.Reason():
 		return classRedundancy
 	}

@@ -88,6 +88,7 @@ func TestOneMessageForEachStartAndEnd(t *testing.T) {
 	standby := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonStandbyDown)
 	syncing := shareCondition("a", cairn.HealthDegraded, cairn.ReasonStandbyOutOfSync)
 	lost := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonDataLost)
+	single := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonSingleCopy)
 	noLeader := during(60, newCondition(cairn.KindCluster, "prod", cairn.HealthUnavailable, cairn.ReasonNoLeader))
 	noLeader.lacksQuorum = true
 	var many []cairn.Condition
@@ -110,6 +111,8 @@ func TestOneMessageForEachStartAndEnd(t *testing.T) {
 		"stuck replica": {hook, []phase{during(1000, syncing)}, []string{"900 degraded: share/a: standby_out_of_sync"}},
 		"second fault of a share": {hook, []phase{during(60, standby), during(60, standby, lost)},
 			[]string{"10 at risk: share/a: standby_down", "70 at risk: share/a: data_lost"}},
+		"one copy remains of a share that was at risk": {hook, []phase{during(60, standby), during(60, standby, single)},
+			[]string{"10 at risk: share/a: standby_down", "70 at risk: share/a: single_copy"}},
 		"relapse": {hook, []phase{during(60, full), during(400, filling), during(60, full)},
 			[]string{"10 at risk: pool/n3/data: pool_full", "470 at risk: pool/n3/data: pool_full"}},
 		"hidden by a dead node": {hook, []phase{during(60, filling), during(60, down), during(60, filling)},

@@ -51,7 +51,7 @@ func replicationStatus(volume *pb.Share, t *pb.ShareType) rest.Nullable {
 	}
 	for _, c := range volume.GetConditions() {
 		switch cairn.Reason(c.GetReason()) {
-		case cairn.ReasonStandbyDown, cairn.ReasonStandbyFault, cairn.ReasonTooFewCopies, cairn.ReasonReplicasDiffer, cairn.LoopReplication.Reason():
+		case cairn.ReasonStandbyDown, cairn.ReasonStandbyFault, cairn.ReasonStandbyStale, cairn.ReasonTooFewCopies, cairn.ReasonReplicasDiffer, cairn.LoopReplication.Reason():
 			return "error"
 		case cairn.ReasonStandbyOutOfSync:
 			if c.GetHealth() != string(cairn.HealthDegraded) {
