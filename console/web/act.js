@@ -36,6 +36,7 @@ export const hasRole = (session, minRole, project) => userRoles(session, project
  * @property {(on: any, session: Session) => any[] | Promise<any[]>} [fields]
  * @property {string} [about]
  * @property {(on: any) => string} [risk] what the user has to confirm
+ * @property {boolean} [warnsFirst] whether the dialog shows the notes of a dry run unasked
  * @property {(answer: any, values: any, on: any) => any} [preview] adds to the result of a dry run
  * @property {(answer: any, on: any) => any} [after] what the dialog shows instead of closing
  * @property {string} [name] set by defineActions
@@ -114,7 +115,17 @@ export async function openActionDialog(action, on, session) {
   const go = h('button', { class: 'main' }, action.label), dry = h('button', { type: 'button' }, 'Dry run');
   const risk = action.risk?.({ ...first, name: pending.map(target => target.name).join(', ') });
 
-  const showOutcome = (...lines) => outcome.replaceChildren(...lines.flat().filter(Boolean));
+  let shown = 0; // counts the outcomes, so that a late warning replaces no newer one
+  const showOutcome = (...lines) => {
+    shown++;
+    outcome.replaceChildren(...lines.flat().filter(Boolean));
+  };
+  // warn ignores an error, which the request itself will report.
+  const warn = async () => {
+    if (!action.warnsFirst || pending.length > 1) return;
+    const before = shown, { answer } = await callAPI(action.call, { ...action.request(pending[0], values()), mutation: { dryRun: true } });
+    if (answer && shown === before) showOutcome(renderNotes(answer));
+  };
   const updateCommand = () => words.replaceChildren(...pending.flatMap(target => {
     const args = action.cliArgs?.(target, values(), session);
     return args ? [renderCommand(...args)] : [];
@@ -142,9 +153,12 @@ export async function openActionDialog(action, on, session) {
   };
 
   form.addEventListener('input', event => {
-    if (/** @type {HTMLInputElement} */ (event.target).name !== 'sure') token = crypto.randomUUID(); // confirming keeps the token, so a revert whose response was lost is not repeated
+    const isConfirmation = /** @type {HTMLInputElement} */ (event.target).name === 'sure';
+    if (isConfirmation && action.warnsFirst) return; // the warnings stay
+    if (!isConfirmation) token = crypto.randomUUID(); // confirming keeps the token, so a revert whose response was lost is not repeated
     updateCommand();
     showOutcome();
+    warn();
   });
   form.addEventListener('submit', async event => {
     event.preventDefault();
@@ -171,4 +185,5 @@ export async function openActionDialog(action, on, session) {
     risk && renderField({ name: 'sure', type: 'checkbox', label: `${risk}. Continue.`, required: true }),
     words, outcome, h('div', { class: 'buttons' }, close, dry, go));
   updateCommand();
+  await warn();
 }

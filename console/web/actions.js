@@ -63,7 +63,7 @@ export const actions = defineActions('share', {
     cliArgs: (on, { amount, unit }) => [kindName(on), 'extend', bareName(on), `${amount}${unit}`, ...on.flags],
   },
   retype: {
-    minRole: 'member', label: 'Change the type', call: 'ShareService/RetypeShare',
+    minRole: 'member', label: 'Change the type', call: 'ShareService/RetypeShare', warnsFirst: true,
     title: on => `Change the type of ${on.name}`,
     about: 'If its pool cannot provide the new type, the data moves to one that can.',
     fields: async on => [{ name: 'type', label: 'Type', value: on.type, options: await typeOptions(kindName(on)), autofocus: true }],
@@ -134,7 +134,7 @@ export const actions = defineActions('share', {
     cliArgs: (on, { zone, pool }) => ['replica', 'add', shareArg(on), ...flag('--zone', zone), ...flag('--pool', pool), ...on.flags],
   },
   removeReplica: {
-    minRole: 'member', label: 'Remove', call: 'ReplicaService/RemoveReplica',
+    minRole: 'member', label: 'Remove', call: 'ReplicaService/RemoveReplica', warnsFirst: true,
     title: on => `Remove the replica of ${on.name} on ${on.node}`,
     risk: on => `${on.node} will delete its replica of ${on.name}`,
     fields: () => [{ name: 'force', type: 'checkbox', label: 'Even if its node is down, or it has writes that no other replica has' }],
@@ -238,7 +238,7 @@ export const actions = defineActions('share', {
     cliArgs: on => ['access', 'deny', bareName(on), on.kind, on.who, ...on.flags],
   },
   drain: {
-    minRole: 'operator', label: 'Drain', call: 'NodeService/DrainNode',
+    minRole: 'operator', label: 'Drain', call: 'NodeService/DrainNode', warnsFirst: true,
     title: on => `Drain node ${on.node}`,
     about: 'Other nodes take over its shares and volumes. The node gets no new replicas.',
     request: on => ({ node: on.node }),

@@ -99,7 +99,7 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	}
 	desired := out.desiredReplicas(share)
 	response.Notes = slices.Concat(response.GetNotes(), outageNotes(share, desired),
-		singleReplicaNotes(out.view.FindTypeForCreation(share.GetType()), desired), smbNameNotes(out.view, share))
+		newShareMarginNotes(out.view, out.view.FindTypeForCreation(share.GetType()), desired), smbNameNotes(out.view, share))
 	response.Notes = append(response.Notes, newShareAddressNotes(out.view, share, desired)...)
 	return response
 }

@@ -30,5 +30,10 @@ func (s *nodeService) SetNodeMaintenance(ctx context.Context, req *pb.SetNodeMai
 			row.MaintenanceUntil = s.nowNanos() + int64(length)
 		}
 	}
-	return &pb.SetNodeMaintenanceResponse{Node: nodePB(out.view, &row, s.cfg.Membership.Status())}, nil
+	raft := s.cfg.Membership.Status()
+	response := &pb.SetNodeMaintenanceResponse{Node: nodePB(out.view, &row, raft)}
+	if length > 0 {
+		response.Notes = nodeStopNotes(out.view, n, raft)
+	}
+	return response, nil
 }

@@ -183,6 +183,7 @@ func (s *nodeService) DrainNode(ctx context.Context, req *pb.DrainNodeRequest) (
 	if n.Draining {
 		response.Staying = truncateToMessageLimit(s.drainBlockers(ctx, out.view, n.ID))
 		response.Notes = truncateToMessageLimit(append(s.describeBoundClients(ctx, out.view, n), drainNotes(out.view, n.ID)...))
+		response.Notes = append(nodeStopNotes(out.view, n, s.cfg.Membership.Status()), response.GetNotes()...)
 	}
 	return response, nil
 }
@@ -224,7 +225,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 	if err != nil {
 		return nil, err
 	}
-	var lost []string
+	var lost, notes []string
 	build := func(v *fsm.View) (fsm.Command, error) {
 		n, err := findNode(v, req.GetNode())
 		if err != nil {
@@ -237,6 +238,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 		if err := checkRemovalKeepsQuorum(v, n, s.cfg.Membership.Status()); err != nil {
 			return nil, fmt.Errorf("node %s: cannot be removed: %w: %w", n.Name, err, cairn.ErrPrecondition)
 		}
+		notes = nodeRemovalNotes(v, n, s.cfg.Membership.Status())
 		return &fsm.RemoveNode{Node: n.ID, Force: req.GetForce()}, nil
 	}
 	c := change{
@@ -246,7 +248,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 	}
 	if req.GetMutation().GetDryRun() {
 		_, err := s.commitMutation(ctx, c)
-		return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, err
+		return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost), Notes: notes}, err
 	}
 	v, cmd, err := s.buildCommand(ctx, c)
 	if err != nil {
@@ -257,7 +259,7 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 	if err := s.cfg.Membership.RemoveMember(ctx, meta, cmd.(*fsm.RemoveNode).Node, req.GetForce()); err != nil {
 		return nil, wrapDeadlineAsTimeout(err)
 	}
-	return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost)}, nil
+	return &pb.RemoveNodeResponse{LostShares: truncateToMessageLimit(lost), Notes: notes}, nil
 }
 
 // CheckNodeStop reports whether a node can be stopped without losing quorum or making shares

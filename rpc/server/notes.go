@@ -67,7 +67,8 @@ func outageNotes(share *pb.Share, desired int) []string {
 func missingReplicaNotes(out outcome, share *pb.Share) []string {
 	t := out.view.FindTypeForCreation(share.GetType())
 	if t != nil && t.Replication == cairn.ReplicationSync {
-		return outageNotes(share, out.desiredReplicas(share))
+		desired := out.desiredReplicas(share)
+		return append(outageNotes(share, desired), newShareMarginNotes(out.view, t, desired)...)
 	}
 	if t == nil || len(share.GetReplicas()) != 1 || t.DefaultReplicas() == 1 && t.Failover != cairn.FailoverAuto {
 		return nil
@@ -80,7 +81,7 @@ func missingReplicaNotes(out outcome, share *pb.Share) []string {
 
 // replicaRemovalNotes returns the warnings about the replicas that remain besides the removed one.
 func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaID) []string {
-	remaining, mirrors := 0, int64(0)
+	remaining, mirrors := 0, 0
 	for r := range v.ReplicasOf(share.ID) {
 		if r.ID != removed && r.Want.Presence == cairn.Present {
 			if remaining++; !r.IsAsync {
@@ -88,11 +89,23 @@ func replicaRemovalNotes(v *fsm.View, share *cairn.Share, removed cairn.ReplicaI
 			}
 		}
 	}
-	set, old := v.MirrorSet(share.ID), v.Replica(removed)
-	if remaining > 1 && set != nil && mirrors <= set.MinCopies && (old == nil || !old.IsAsync) {
-		return []string{fmt.Sprintf("warning: with %s=%d and no replica to spare, its %s wait whenever one of its nodes is down; add a replica", cairn.SpecMinCopies, set.MinCopies, share.ClientNoun())}
+	t, set, old := v.Type(share.Type), v.MirrorSet(share.ID), v.Replica(removed)
+	if set == nil || old != nil && old.IsAsync {
+		return singleReplicaNotes(t, remaining)
 	}
-	return singleReplicaNotes(v.Type(share.Type), remaining)
+	if notes := spareNotes(t, mirrors); len(notes) > 0 {
+		return notes
+	}
+	// The remaining mirrors may be down, or still catching up.
+	switch copies := countCopiesWithout(v, share, func(r *cairn.Replica) bool { return r.ID == removed }); {
+	case int64(copies) > set.MinCopies:
+		return nil
+	case int64(copies) < set.MinCopies:
+		return []string{"warning: its " + share.ClientNoun() + " wait until another mirror is in sync"}
+	case copies == 1:
+		return []string{"warning: its new writes have no other copy until another mirror is in sync"}
+	}
+	return []string{"warning: until another mirror is in sync, one more failure stops its " + share.ClientNoun()}
 }
 
 // formerMirrorNotes warns of the time after a retype in which a volume's mirrors are copied again.

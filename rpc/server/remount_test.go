@@ -72,7 +72,8 @@ func TestCommandsSayWhenClientsMustMountAgain(t *testing.T) {
 			moved, err := api.Shares().MoveShare(ctx, &pb.MoveShareRequest{Mutation: dryRun, Share: "docs"})
 			expect("move", moved.GetNotes(), err, test.move)
 			drained, err := api.Nodes().DrainNode(ctx, &pb.DrainNodeRequest{Mutation: dryRun, Node: nodeName(v, v.Replica(share.Active).Node)})
-			expect("drain", drained.GetNotes(), err, test.move)
+			isAboutMargin := func(note string) bool { return strings.HasPrefix(note, "warning: while node") }
+			expect("drain", slices.DeleteFunc(drained.GetNotes(), isAboutMargin), err, test.move)
 			for r := range v.ReplicasOf(share.ID) {
 				if r.ID != share.Active {
 					expect("promotion", promotionNotes(v, share, r.ID), nil, test.move)

@@ -63,15 +63,13 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 	}
 	// The node forwards the clients that use its own address, and its removal would cut them off.
 	response.Shares, response.Staying = shares, truncateToMessageLimit(append(waits, s.describeBoundClients(ctx, out.view, n)...))
-	response.Notes = truncateToMessageLimit(slices.Concat(drainNotes(out.view, n.ID), removalNotes(out.view, n), s.thirdReplicaNotes(n.ID)))
+	response.Notes = truncateToMessageLimit(slices.Concat(drainNotes(out.view, n.ID), removalNotes(out.view, n, s.cfg.Membership.Status()), s.thirdReplicaNotes(n.ID)))
 	return response, nil
 }
 
 // removalNotes returns what the cluster loses with a node, although that has no replicas.
-func removalNotes(v *fsm.View, n *cairn.Node) (notes []string) {
-	if len(slices.Collect(v.Nodes())) == 3 {
-		notes = append(notes, "two nodes remain, so the failure of either will stop all changes and failovers")
-	}
+func removalNotes(v *fsm.View, n *cairn.Node, raft Status) (notes []string) {
+	notes = quorumRemovalNotes(v, n, raft)
 	for server := range v.ShareServers("") {
 		if server.Node == n.ID && len(v.ReplicaNodesOfServer(server)) == 0 {
 			notes = append(notes, fmt.Sprintf("%s in project %s has no shares, and is deleted with the node", server.Ref(), server.Project))

@@ -21,8 +21,10 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	}
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
 	var backupNotes []string
+	var before *fsm.View
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
 		func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+			before = v
 			shareType := v.FindTypeForCreation(req.GetType())
 			anyType := callerOf(ctx).mayUseAnyType(v)
 			if shareType == nil || shareType.Name != share.Type && !anyType && !shareType.IsOfferedTo(share.Project) {
@@ -71,6 +73,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		return nil, err
 	}
 	c := out.cmd.(*fsm.RetypeShare)
+	if before != nil && found != nil {
+		response.Notes = retypeMarginNotes(before, found, c)
+	}
 	if c.To.Pool != "" {
 		response.Pool = poolName(out.view, c.To.Pool)
 	}

@@ -203,6 +203,7 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		return c
 	}
 	var found *cairn.Share
+	var notes []string
 	c := change{mutation: req.GetMutation(), replay: func(id string) fsm.Command { return command(cairn.ShareID(id)) }}
 	c.build = func(v *fsm.View) (_ fsm.Command, err error) {
 		if u := callerOf(ctx).findUnplaced(v, req.GetShare()); u != nil {
@@ -210,6 +211,9 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		}
 		if found, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
 			return nil, err
+		}
+		if req.DesiredReplicas != nil {
+			notes = desiredReplicaNotes(v, found, int(req.GetDesiredReplicas()))
 		}
 		_, err = cairn.ParseSquash(found.Protocol, applyMetadataUpdate(found.Metadata, req))
 		return command(found.ID), err
@@ -224,7 +228,7 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.UpdateShareResponse{}
+	response := &pb.UpdateShareResponse{Notes: notes}
 	if out.view.UnplacedShare(cairn.ShareID(out.id)) != nil {
 		response.Share, err = s.changedUnplacedPB(ctx, out)
 		return response, err
@@ -235,7 +239,7 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		return nil, err
 	}
 	if req.Name != nil {
-		response.Notes = smbNameNotes(out.view, response.GetShare())
+		response.Notes = append(response.Notes, smbNameNotes(out.view, response.GetShare())...)
 	}
 	return response, nil
 }

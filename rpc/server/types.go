@@ -310,7 +310,7 @@ func (s *typeService) CreateType(ctx context.Context, req *pb.CreateTypeRequest)
 	case created == nil:
 		return nil, objectDeletedError(cairn.KindType, out.id)
 	}
-	return &pb.CreateTypeResponse{Type: typePB(out.view, created)}, nil
+	return &pb.CreateTypeResponse{Type: typePB(out.view, created), Notes: typeMarginNotes(nil, created)}, nil
 }
 
 // changeFromCommand wraps a ready-made Raft command in a change. The command does not depend on the

@@ -20,10 +20,14 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 	if err != nil {
 		return nil, err
 	}
+	var old *cairn.ShareType
 	update := change{
 		mutation: req.GetMutation(),
-		build:    func(v *fsm.View) (fsm.Command, error) { return buildTypeUpdate(v, req, backups) },
-		replay:   func(id string) fsm.Command { return &fsm.UpdateType{ID: cairn.TypeID(id)} },
+		build: func(v *fsm.View) (fsm.Command, error) {
+			old = v.FindType(req.GetType())
+			return buildTypeUpdate(v, req, backups)
+		},
+		replay: func(id string) fsm.Command { return &fsm.UpdateType{ID: cairn.TypeID(id)} },
 	}
 	out, err := s.commitMutation(ctx, update)
 	// The command replaces the whole row, so build it again if another update came first.
@@ -43,7 +47,7 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 	case out.isDryRun && !out.replayed:
 		t = new(out.cmd.(*fsm.UpdateType).Updated(t))
 	}
-	return &pb.UpdateTypeResponse{Type: typePB(out.view, t)}, nil
+	return &pb.UpdateTypeResponse{Type: typePB(out.view, t), Notes: typeMarginNotes(old, t)}, nil
 }
 
 func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest, backups cairn.BackupPlan) (fsm.Command, error) {

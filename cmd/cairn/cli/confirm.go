@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 )
 
@@ -43,6 +44,13 @@ func (a *App) confirm(ctx context.Context, needsYes bool, prompt string, details
 // prompt needs.
 func (r *runner) willPrompt() bool {
 	return !r.flags.change.yes && !r.flags.change.dryRun && r.Terminal(r.Stdin)
+}
+
+// printNewNotes prints and returns the notes, except those that a dry run has shown already.
+func (r *runner) printNewNotes(ref string, notes, shown []string) []string {
+	notes = slices.DeleteFunc(slices.Clone(notes), func(note string) bool { return slices.Contains(shown, note) })
+	r.printNotes(ref, notes)
+	return notes
 }
 
 // readLine reads a line from stdin. A terminal read cannot be interrupted, so readLine abandons it

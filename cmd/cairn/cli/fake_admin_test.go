@@ -132,7 +132,7 @@ func (srv *fakeServer) RemoveNode(_ context.Context, in *pb.RemoveNodeRequest) (
 		if len(srv.sharesOnNode) > 0 && !in.GetForce() {
 			return nil, errs.ToStatus(fmt.Errorf("node n1: has the only replica of default/docs: %w", cairn.ErrInUse))
 		}
-		return &pb.RemoveNodeResponse{LostShares: srv.sharesOnNode}, nil
+		return &pb.RemoveNodeResponse{LostShares: srv.sharesOnNode, Notes: []string{"warning: two nodes remain"}}, nil
 	})
 }
 

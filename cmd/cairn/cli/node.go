@@ -199,7 +199,7 @@ func leaveCluster(ctx context.Context, r *runner, name string) error {
 		}
 		return nodeNotEmptyError(resp)
 	}
-	return removeNode(ctx, r, resp.GetNode(), false)
+	return removeNode(ctx, r, resp.GetNode(), false, nil)
 }
 
 // nodeNotEmptyError returns the error for a node that cannot leave because it still has replicas.
@@ -218,6 +218,14 @@ never come back. It asks for confirmation; without a terminal, pass --yes. The d
 		features: withOutput | withDryRun | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindNode, args[0])
+			var warned []string
+			if force && r.willPrompt() {
+				preview, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: &pb.Mutation{DryRun: true}, Node: name, Force: true})
+				if err != nil {
+					return err
+				}
+				warned = r.printNewNotes(string(cairn.KindNode)+"/"+name, preview.GetNotes(), nil)
+			}
 			if force {
 				if err := r.confirm(ctx, true, "node/%s will be removed, and shares and volumes without a replica elsewhere will be lost", name); err != nil {
 					return err
@@ -227,19 +235,21 @@ never come back. It asks for confirmation; without a terminal, pass --yes. The d
 			if err != nil {
 				return err
 			}
-			return removeNode(ctx, r, resp.GetNode(), force)
+			return removeNode(ctx, r, resp.GetNode(), force, warned)
 		},
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "remove the node even if it has the only replica of shares, which are then lost")
 	return cmd
 }
 
-func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool) error {
+// removeNode removes a node. warned has the notes that the command has printed already.
+func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool, warned []string) error {
 	resp, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.newMutationOptions(), Node: node.GetId(), Force: force})
 	if err != nil {
 		return err
 	}
 	ref := nodeView.ref(node)
+	r.printNewNotes(ref, resp.GetNotes(), warned)
 	lost := ""
 	if shares := resp.GetLostShares(); len(shares) > 0 {
 		lost = ", with the only replica of " + formatShareCountAndNames(shares)

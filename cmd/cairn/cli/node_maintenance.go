@@ -39,6 +39,7 @@ cairn node maintenance n2 --end`,
 			if err != nil {
 				return err
 			}
+			r.printNotes(nodeView.ref(resp.GetNode()), resp.GetNotes())
 			if name := resp.GetNode().GetName(); end {
 				r.printIfDryRun("end the maintenance of node/%s", name)
 			} else if !r.printIfDryRun("suspend the rebuilding of the replicas on node/%s for %s", name, length) {

@@ -106,16 +106,25 @@ The share then has one replica fewer. To keep its redundancy, use cairn share mo
 		features: withOutput | withProject | withDryRun | withWait | withConfirm | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			share := trimKindPrefix(cairn.KindShare, args[0])
+			in := &pb.RemoveReplicaRequest{Mutation: &pb.Mutation{DryRun: true}, Share: share, Replica: trimKindPrefix(cairn.KindReplica, args[1]), Force: force}
+			var warned []string
+			if r.willPrompt() {
+				preview, err := r.RemoveReplica(ctx, in)
+				if err != nil {
+					return err
+				}
+				warned = r.printNewNotes(shareNameToRef(share), preview.GetNotes(), nil)
+			}
 			if err := r.confirm(ctx, false, "the replica of %s on %s will be deleted", shareNameToRef(share), args[1]); err != nil {
 				return err
 			}
-			in := &pb.RemoveReplicaRequest{Mutation: r.newMutationOptions(), Share: share, Replica: trimKindPrefix(cairn.KindReplica, args[1]), Force: force}
+			in.Mutation = r.newMutationOptions()
 			resp, err := r.RemoveReplica(ctx, in)
 			if err != nil {
 				return err
 			}
 			ref := string(cairn.KindReplica) + "/" + resp.GetId()
-			r.printNotes(shareNameToRef(share), resp.GetNotes())
+			r.printNewNotes(shareNameToRef(share), resp.GetNotes(), warned)
 			if !r.printIfDryRun("remove %s of %s", ref, shareNameToRef(share)) {
 				if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
 					return err

@@ -29,10 +29,15 @@ to remove the node, or end the retirement with cairn node drain --undo. The serv
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindNode, args[0])
 			var node *pb.Node
+			var warned []string
 			err := r.retire(ctx, retirement{
 				ref: string(cairn.KindNode) + "/" + name,
 				request: func(m *pb.Mutation) (retirementState, bool, error) {
 					resp, err := r.DrainNode(ctx, &pb.DrainNodeRequest{Mutation: m, Node: name, Retire: true})
+					// Only the notes of the first response are printed.
+					if node == nil {
+						warned = resp.GetNotes()
+					}
 					node = resp.GetNode()
 					return resp, node.GetRetiring(), err
 				},
@@ -47,7 +52,7 @@ to remove the node, or end the retirement with cairn node drain --undo. The serv
 			if r.flags.change.dryRun {
 				return r.print(nodeView.newRowResult(node))
 			}
-			return removeNode(ctx, r, node, false)
+			return removeNode(ctx, r, node, false, warned)
 		},
 	})
 }

@@ -123,6 +123,7 @@ func (r *runner) retypeShare(ctx context.Context, name string, in *pb.RetypeShar
 	if err != nil {
 		return err
 	}
+	r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 	if err := r.waitForScrubOfRetype(ctx, resp); err != nil {
 		return err
 	}
@@ -182,6 +183,7 @@ func (r *runner) convertShare(ctx context.Context, in *pb.RetypeShareRequest) er
 	}
 	ref := shareRef(plan.GetShare())
 	r.notef("%s: warning: %s", ref, plan.GetOutage())
+	r.printNotes(ref, plan.GetNotes())
 	r.warnIfRetypeWouldEndBackups(ctx, plan.GetShare(), in.GetType())
 	if r.printIfDryRun("convert %s to type %s in pool %s", ref, in.GetType(), plan.GetPool()) {
 		return r.print(shareView.newRowResult(plan.GetShare()))

@@ -82,6 +82,7 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 			if err != nil {
 				return err
 			}
+			r.printNotes(typeRef(resp.GetType()), resp.GetNotes())
 			r.printIfDryRun("create %s", typeRef(resp.GetType()))
 			return r.print(typeView.newRowResult(resp.GetType()))
 		},
@@ -172,6 +173,7 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 			if isDefaultScheduleSetBy(in) {
 				r.warnIfLocalSharesLackSchedules(ctx, "*")
 			}
+			r.printNotes(typeRef(resp.GetType()), resp.GetNotes())
 			r.printIfDryRun("change type/%s", target)
 			if len(in.GetAddProjects())+len(in.GetRemoveProjects()) > 0 && !resp.GetType().GetPrivate() {
 				r.notef("%s is public, so every project can use it; its list of projects applies once it is private", typeRef(resp.GetType()))

@@ -24,7 +24,7 @@ class Handler:
         return "250 OK"
 
 
-async def serve(mode, pem, password):
+async def serve(host, mode, pem, password):
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(pem)
 
@@ -36,7 +36,7 @@ async def serve(mode, pem, password):
                     authenticator=authenticate, auth_required=mode != "none", auth_require_tls=mode != "implicit")
 
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(new_session, "127.0.0.1", 0, ssl=context if mode == "implicit" else None)
+    server = await loop.create_server(new_session, host, 0, ssl=context if mode == "implicit" else None)
     print(server.sockets[0].getsockname()[1], flush=True)
     await server.serve_forever()
 

@@ -41,11 +41,17 @@ type Server struct {
 // Start runs a server until the test ends.
 func Start(t *testing.T, mode cairn.MailTLS) *Server {
 	t.Helper()
+	return StartAt(t, "127.0.0.1", mode)
+}
+
+// StartAt is like Start, at an address in the test's own network namespace.
+func StartAt(t *testing.T, host string, mode cairn.MailTLS) *Server {
+	t.Helper()
 	if _, err := os.Stat("/usr/lib/python3/dist-packages/aiosmtpd"); err != nil {
 		t.Skip("needs an SMTP server: apt-get install python3-aiosmtpd")
 	}
 	s := &Server{Roots: x509.NewCertPool(), mails: make(chan Mail, 100)}
-	args := []string{"-c", script, string(mode), s.writeCertificate(t), Password}
+	args := []string{"-c", script, host, string(mode), s.writeCertificate(t), Password}
 	output, stdout := io.Pipe()
 	exited := make(chan struct{})
 	t.Cleanup(func() { output.Close(); <-exited })
@@ -58,7 +64,7 @@ func Start(t *testing.T, mode cairn.MailTLS) *Server {
 	if err := lines.Decode(&port); err != nil {
 		t.Fatalf("SMTP server: %v", err)
 	}
-	s.Address = fmt.Sprintf("127.0.0.1:%d", port)
+	s.Address = fmt.Sprintf("%s:%d", host, port)
 	go func() {
 		for m := (Mail{}); lines.Decode(&m) == nil; m = (Mail{}) {
 			s.mails <- m
