@@ -169,3 +169,24 @@ func TestUnusableServiceAddressIsReported(t *testing.T) {
 		c.mustSucceed(c.openWithQEMU(to).WriteBlock(c.ctx, 0))
 	})
 }
+
+func TestLapsedServiceAddressIsReported(t *testing.T) {
+	t.Parallel()
+	withQEMUAndVolumeShares(t, func(c *volumeShareCluster) {
+		for _, s := range c.Servers() { // A node needs no program for its addresses.
+			c.mustSucceed(os.MkdirAll(s.ToolDir(), 0o755))
+			c.mustSucceed(os.WriteFile(filepath.Join(s.ToolDir(), "ip"), []byte("#!/bin/sh\nexit 1\n"), 0o755))
+		}
+		volume, to := c.attachMirrored()
+		host := c.openWithQEMU(to)
+		c.mustSucceed(host.WriteBlock(c.ctx, 0))
+		c.mustSucceed(execCommand("ip", "-n", volume.activeServer().Name, "address", "flush", "to", serviceAddress))
+		for _, want := range []bool{true, false} {
+			c.waitUntil(2*time.Minute, "the condition", func(context.Context) (bool, error) {
+				out := c.runCLI("status", "-o", "json").stdout
+				return out != "" && strings.Contains(out, serviceAddress+" has lapsed") == want, nil
+			})
+			c.mustSucceed(host.WriteBlock(c.ctx, 1))
+		}
+	})
+}

@@ -42,7 +42,7 @@ const (
 	cooldownFactor = 9
 	// intervalPerReading lengthens the interval for a pool with many replicas. Without it, an idle
 	// node with 6,000 replicas would use 14% of a core.
-	intervalPerReading = 10 * time.Millisecond
+	intervalPerReading = 40 * time.Millisecond
 	// minBurst is how long the meter scans files before it pauses. Waking up costs more than
 	// scanning a small share.
 	minBurst = 10 * time.Millisecond

@@ -105,7 +105,7 @@ func Table() []Fault {
 		{"pool-error", "the disk of a pool fails writes", NeedsFailing | NeedsDirectories, time.Second, 8 * time.Second, injectDiskFault(poolDisks, ioErrorFault)},
 		{"nfs-kill", "kill -9 of a server's Ganesha, which the server restarts", NeedsNFS, 100 * time.Millisecond, 2 * time.Second, killNFS},
 		{"nfs-pause", "SIGSTOP of a server's Ganesha", NeedsNFS, 100 * time.Millisecond, 6 * time.Second, pauseNFS},
-		{"tool-hang", "a storage tool of a server hangs: its btrfs, nft or ip", NeedsTools, time.Second, 15 * time.Second, injectToolFault(makeToolHang)},
+		{"tool-hang", "a storage tool of a server hangs: its btrfs or nft", NeedsTools, time.Second, 15 * time.Second, injectToolFault(makeToolHang)},
 		{"tool-fail", "a storage tool of a server does nothing and fails with an unknown message", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolFail)},
 		{"tool-die", "a storage tool of a server is killed after 1 to 30 ms, or after finishing its work", NeedsTools, time.Second, 6 * time.Second, injectToolFault(makeToolDie)},
 		{"clock", "kill -9 of a server, restarted with monotonic clocks that jump up to five days ahead, or backwards", NeedsClocks, time.Second, 6 * time.Second, shiftClock},

@@ -31,7 +31,7 @@ esac
 exec %[1]s "$@"
 `
 
-// InstallToolWrappers installs fault-injecting wrappers for btrfs, nft and ip, which a server needs
+// InstallToolWrappers installs fault-injecting wrappers for btrfs and nft, which a server needs
 // to serve NFS. Call it before the servers first start. It returns the tools' names, or nil if a
 // program that the wrappers need is missing.
 func InstallToolWrappers(servers []*local.Server) ([]string, error) {
@@ -42,7 +42,7 @@ func InstallToolWrappers(servers []*local.Server) ([]string, error) {
 			return nil, err
 		}
 	}
-	names := []string{"btrfs", "nft", "ip"}
+	names := []string{"btrfs", "nft"}
 	for _, name := range names {
 		real, err := tool.Find(name)
 		if err != nil {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -62,7 +63,7 @@ type assignment struct {
 	leasedUntil, expiresAt time.Time
 	mayExpire              bool // the node has stopped its renewals on purpose
 	announced              int  // number of announcements so far
-	announceAt             time.Time
+	addedAt, announceAt    time.Time
 	announceErr            error // result of the last announcement
 }
 
@@ -70,7 +71,7 @@ type assignment struct {
 // which runs under a.mu, returns false, or if the address is withheld because of a conflict. It
 // returns cairn.ErrExists if the address is configured outside of Cairn.
 func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life time.Duration, wanted func() bool) error {
-	err := a.renew(ctx, time.Now().Add(life), func() map[netip.Prefix]bool {
+	err := a.update(ctx, time.Now().Add(life), placementInterval, func() map[netip.Prefix]bool {
 		if !wanted() {
 			return nil
 		}
@@ -85,9 +86,15 @@ func (a *Addresses) AddOrRenew(ctx context.Context, address netip.Prefix, life t
 	return err
 }
 
-// renew is like AddOrRenew for a set of addresses, and returns the errors. The caller must also call
-// announceDue, several times a second.
+// renew is like AddOrRenew for a set of addresses, and returns the errors. It always lists the
+// interfaces first, or it would add a lapsed address unnoticed. The caller must also call announceDue,
+// several times a second.
 func (a *Addresses) renew(ctx context.Context, until time.Time, wanted func() map[netip.Prefix]bool) map[netip.Prefix]error {
+	return a.update(ctx, until, 0, wanted)
+}
+
+// update adds or renews addresses. It checks their placement unless the last check is newer than maxAge.
+func (a *Addresses) update(ctx context.Context, until time.Time, maxAge time.Duration, wanted func() map[netip.Prefix]bool) map[netip.Prefix]error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	a.mu.Lock()
@@ -101,7 +108,9 @@ func (a *Addresses) renew(ctx context.Context, until time.Time, wanted func() ma
 	if len(addresses) == 0 {
 		return nil
 	}
-	placements, failures := a.placeAll(ctx, addresses)
+	// In a changing order, the first address of one round could be the last of the next.
+	slices.SortFunc(addresses, netip.Prefix.Compare)
+	placements, failures := a.placeAll(ctx, addresses, maxAge)
 	a.replace(ctx, placements, until, failures)
 	a.hasRenewalFailed.Store(len(failures) > 0)
 	for address, err := range failures {
@@ -128,7 +137,7 @@ func (a *Addresses) replace(ctx context.Context, placed []placedAddress, until t
 		}
 		h := a.assigned[address]
 		if h == nil {
-			h = &assignment{placement: placed[i].placement}
+			h = &assignment{placement: placed[i].placement, addedAt: now}
 			a.assigned[address] = h
 			a.Logger.Info("service address added", "address", address, "interface", h.iface)
 		} else {

@@ -143,7 +143,7 @@ func (a *AddressedExporter) Run(ctx context.Context) {
 	}
 }
 
-// renewDue renews all addresses together after a third of the lease, and adds new ones immediately.
+// renewDue renews all addresses together after half of the lease, and adds new ones immediately.
 func (a *AddressedExporter) renewDue(ctx context.Context) {
 	now, life := time.Now(), a.Lease()
 	if life <= 0 {
@@ -153,7 +153,7 @@ func (a *AddressedExporter) renewDue(ctx context.Context) {
 	}
 	isRound := !now.Before(a.renewAt)
 	if isRound {
-		a.renewAt = now.Add(life / 3)
+		a.renewAt = now.Add(life / 2)
 	}
 	var due []*addressedExport
 	rejected := make(map[netip.Prefix]bool)

@@ -89,6 +89,11 @@ func (w *fakeNode) passWithLease(d time.Duration) {
 
 func TestLapseIsReported(t *testing.T) {
 	const period = time.Minute
+	remove := func(w *fakeNode) {
+		w.filter.mu.Lock()
+		defer w.filter.mu.Unlock()
+		clear(w.filter.addrs)
+	}
 	stall := func(w *fakeNode) {
 		var once sync.Once
 		w.filter.setBefore(func(script string) {
@@ -101,15 +106,12 @@ func TestLapseIsReported(t *testing.T) {
 		disrupt   func(*fakeNode)
 		wantLapse bool
 	}{
-		"no fault": {disrupt: func(*fakeNode) {}},
-		"election": {disrupt: func(*fakeNode) { time.Sleep(3 * ttl) }},
-		"another program removes it": {wantLapse: true, disrupt: func(w *fakeNode) {
-			w.filter.mu.Lock()
-			defer w.filter.mu.Unlock()
-			clear(w.filter.addrs)
-		}},
-		"a renewal is late":      {wantLapse: true, disrupt: func(w *fakeNode) { stall(w); w.passWithLease(3 * ttl) }},
-		"the process is stalled": {wantLapse: true, disrupt: func(w *fakeNode) { stall(w); time.Sleep(4 * ttl) }},
+		"no fault":                   {disrupt: func(*fakeNode) {}},
+		"election":                   {disrupt: func(*fakeNode) { time.Sleep(3 * ttl) }},
+		"another program removes it": {wantLapse: true, disrupt: remove},
+		"it does so a renewal later": {wantLapse: true, disrupt: func(w *fakeNode) { w.passWithLease(ttl / 4); remove(w) }},
+		"a renewal is late":          {wantLapse: true, disrupt: func(w *fakeNode) { stall(w); w.passWithLease(3 * ttl) }},
+		"the process is stalled":     {wantLapse: true, disrupt: func(w *fakeNode) { stall(w); time.Sleep(4 * ttl) }},
 	} {
 		for kind, start := range map[string]func(*testing.T) (*fakeNode, *Addresses){
 			"without a gate": func(t *testing.T) (*fakeNode, *Addresses) {

@@ -16,6 +16,8 @@ const (
 	// it may be lost, and the address's previous node may still answer ARP requests afterwards.
 	announcements    = 6
 	announceInterval = time.Second
+	// If the rate delays the announcements beyond repeatPeriod, one repeat is enough.
+	repeatPeriod = 10 * time.Second
 )
 
 // Announce tells the neighbors that an address has moved to this interface. It sends a gratuitous
@@ -37,13 +39,14 @@ func (a *Addresses) announceDue() {
 		address := h.prefix.Addr()
 		switch {
 		case h.announced == announcements || now.Before(h.announceAt):
+		case h.announced > 1 && now.Sub(h.addedAt) > repeatPeriod:
 		case a.MayAnnounce == nil || address.Is6() || a.HasWaitingClients != nil && a.HasWaitingClients(address):
 			a.announce(h)
 		default:
 			paced = append(paced, h)
 		}
 	}
-	if len(paced) == 0 || !a.MayAnnounce(false) {
+	if len(paced) == 0 || !a.MayAnnounce(!slices.ContainsFunc(paced, func(h *assignment) bool { return h.announced == 0 })) {
 		return
 	}
 	slices.SortFunc(paced, func(x, y *assignment) int {

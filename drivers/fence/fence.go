@@ -47,7 +47,7 @@ type Config struct {
 	Every time.Duration
 }
 
-// callTimeout limits each nft or ip call. If a call takes longer, the packet filter has already
+// callTimeout limits each call of nft or netlink. If a call takes longer, the packet filter has already
 // timed out and blocks clients.
 const callTimeout = 10 * time.Second
 

@@ -38,7 +38,7 @@ func FuzzAddresses(f *testing.F) {
 	address := netip.MustParsePrefix("10.0.0.9/24")
 	f.Fuzz(func(t *testing.T, out []byte) {
 		a := &Addresses{Runner: fixedOutputRunner(out)}
-		placed, _ := a.placeAll(t.Context(), []netip.Prefix{address})
+		placed, _ := a.placeAll(t.Context(), []netip.Prefix{address}, 0)
 		links, listErr := a.listLinks(t.Context())
 		if len(placed) == 0 {
 			return

@@ -13,7 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
-// placementInterval is how often renewals check the placement of the addresses.
+// placementInterval is how often AddOrRenew checks the placement of the addresses.
 const placementInterval = time.Second
 
 // placement is how a service address is configured on this machine.
@@ -66,10 +66,10 @@ func withoutServices(links []rawnet.Link) []rawnet.Link {
 }
 
 // placeAll returns the placements of the addresses, and why the others have none. a.mu is held.
-func (a *Addresses) placeAll(ctx context.Context, addresses []netip.Prefix) ([]placedAddress, map[netip.Prefix]error) {
+func (a *Addresses) placeAll(ctx context.Context, addresses []netip.Prefix, maxAge time.Duration) ([]placedAddress, map[netip.Prefix]error) {
 	var own []rawnet.Link
 	var listErr error
-	if time.Since(a.placedAt) >= placementInterval || slices.ContainsFunc(addresses, func(p netip.Prefix) bool { return a.assigned[p] == nil }) {
+	if time.Since(a.placedAt) >= maxAge || slices.ContainsFunc(addresses, func(p netip.Prefix) bool { return a.assigned[p] == nil }) {
 		own, listErr = a.checkPlacements(ctx)
 	}
 	placed, failures := make([]placedAddress, 0, len(addresses)), make(map[netip.Prefix]error)

@@ -44,7 +44,6 @@ func TestRootThousandAddressesExpireWithoutRenewal(t *testing.T) {
 		for _, first := range []string{"10.8.1.0/16", "fd00::1:0/64"} {
 			a, set := newMachineAddresses(""), newAddressSet(first, 1000)
 			renew := func(life time.Duration) {
-				a.placedAt = time.Time{}
 				if failures := a.renew(t.Context(), time.Now().Add(life), func() map[netip.Prefix]bool { return set }); len(failures) > 0 {
 					t.Fatal(failures)
 				}
