@@ -28,10 +28,13 @@ func (j *networkJudge) judgePaths(ctx context.Context, graph reach.Graph, faults
 			}
 		}
 	}
-	onFirst := graph.WithBroken(broken).Blame()
+	first := graph.WithBroken(broken)
+	onFirst := first.Blame()
 	for node := range view.Nodes() {
 		old, now := node.Paths, n.config.Clock()
 		verdict := &fsm.SetPathFaults{Node: node.ID, Faults: paths[node.ID], IsCutOff: onFirst[node.ID].IsBlamed && !faults[node.ID].IsBlamed}
+		// The loss of a peer that has shown the fault does not repair it.
+		verdict.IsCutOff = verdict.IsCutOff || old.IsCutOff && !first.HasWorkingLink(node.ID)
 		isWorse := verdict.IsCutOff && !old.IsCutOff || slices.ContainsFunc(verdict.Faults, func(f cairn.PathFault) bool {
 			return !slices.Contains(old.Faults, f) && !slices.Contains(old.Faults, cairn.PathFault{Peer: f.Peer, IsSecond: f.IsSecond, IsBroken: true})
 		})

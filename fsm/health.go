@@ -235,7 +235,7 @@ func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 			Message: fmt.Sprintf("node %s at %s has lost its connections to nodes that still reach each other (%s)", n.Name, n.Address, v.joinNodeNames(n.Network.Peers)),
 		})
 	}
-	return v.appendLoopFailureConditions(n.Ref(), "", all)
+	return v.appendLoopFailureConditions(n.Ref(), "", append(all, cutOffConditions(n)...))
 }
 
 func nodeDownCondition(n *cairn.Node) cairn.Condition {
@@ -271,7 +271,7 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 		emit := func(conditions []cairn.Condition) bool {
 			return !slices.ContainsFunc(conditions, func(c cairn.Condition) bool { return !yield(c) })
 		}
-		if !emit(v.ownershipConditions()) {
+		if !emit(v.ownershipConditions()) || !emit(v.secondNetworkConditions()) {
 			return
 		}
 		for n := range v.NodesByName() {

@@ -61,21 +61,9 @@ func (v *View) joinNodeNames(ids []cairn.NodeID) string {
 	return strings.Join(names, ", ")
 }
 
-// linkConditions returns the conditions of a node's links, on both networks.
-func (v *View) linkConditions(n *cairn.Node) (all []cairn.Condition) {
-	if v.SecondNetwork().IsValid() && n.ID == firstRow(v.NodesByName()).ID {
-		all = v.secondNetworkConditions()
-	}
-	for _, c := range cutOffConditions(n) {
-		c.Resource = n.Ref()
-		all = append(all, c)
-	}
-	return append(all, v.brokenLinkConditions(n)...)
-}
-
-// brokenLinkConditions returns a condition for the broken links that the node's row lists. It belongs to
+// linkConditions returns a condition for the broken links that the node's row lists. It belongs to
 // the cluster, because neither end is known to be faulty.
-func (v *View) brokenLinkConditions(n *cairn.Node) []cairn.Condition {
+func (v *View) linkConditions(n *cairn.Node) []cairn.Condition {
 	peers := slices.DeleteFunc(slices.Clone(n.Network.Peers), func(id cairn.NodeID) bool {
 		peer := v.Node(id)
 		return peer == nil || peer.Network.IsBlamed

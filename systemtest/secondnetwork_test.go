@@ -134,6 +134,17 @@ func TestMirrorsUseSecondNetwork(t *testing.T) {
 		guest.awaitProgress()
 		c.mustSucceed(disk.VerifyBlocks(guest.stopAndWait()))
 		c.expectMirrorOn("out", wires.CableInterface)
+
+		expectOutput := func(want string, command ...string) {
+			if o := c.runCLI(command...); !strings.Contains(o.stdout+o.stderr, want) {
+				c.t.Errorf("%v prints %s%s; want %q", command, o.stdout, o.stderr, want)
+			}
+		}
+		expectOutput("overlaps the second network", "volume", "set-address", "db", wires.CableAddress(9)+"/24")
+		expectOutput("broken", "cluster", "network", "show")
+		expectOutput("but fails between n1", "cluster", "network", "set", wires.CableSubnet)
+		c.mustRun(nil, "cluster", "network", "remove")
+		expectOutput(`"subnet": ""`, "cluster", "network", "show", "-o", "json")
 	})
 }
 

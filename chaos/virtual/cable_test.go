@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -201,6 +203,32 @@ func TestSecondNetworkSurvivesChanges(t *testing.T) {
 		w.machines[1].hasCable.Store(true)
 		w.waitFor("the volume serves its host", scale*time.Minute, func() bool { return w.tryWriteAndRead() && len(w.view().MirrorSet(volumeID).Members) == 2 })
 		w.expectMirrorOnCable(true)
+	})
+	withCabledPair(t, "a copy takes the address of a node that is cut off", func(w cabledPair) {
+		original, clone := w.machines[1], w.newMachine(4, filepath.Dir(w.machines[1].dir))
+		w.network.changeConnectivity(func() { cutLinks("n2", "n1", "n3")(w.network) })
+		time.Sleep(scale * 15 * time.Second)
+		clone.address = original.address
+		if err := os.CopyFS(clone.dir, os.DirFS(original.dir)); err != nil {
+			w.t.Fatal(err)
+		}
+		clone.process = clone.startProcess()
+		defer clone.process.crash(false)
+		w.waitFor("the copy stops", scale*time.Minute, func() bool {
+			if clone.process.member.LeaseValid() {
+				w.failWithTrace("the copy has a lease")
+			}
+			return clone.process.failed.Load()
+		})
+	})
+	withCabledPair(t, "a node stays cut off without the third one", func(w cabledPair) {
+		w.network.changeConnectivity(func() { cutLinks("n2", "n1", "n3")(w.network) })
+		time.Sleep(scale * 15 * time.Second)
+		w.network.changeConnectivity(func() { cutLinks("n1", "n3")(w.network) })
+		time.Sleep(scale * 20 * time.Second)
+		w.expectConditions("n2 has lost the first network")
+		w.network.changeConnectivity(func() { clear(w.network.blocked) })
+		w.waitFor("the repair is noticed", scale*time.Minute, func() bool { return !w.view().Node(w.machines[1].process.self).Paths.IsCutOff })
 	})
 	withCabledPair(t, "removal", func(w cabledPair) {
 		w.mustApply(&fsm.SetSecondNetwork{})

@@ -45,6 +45,11 @@ func (g Graph) WithBroken(links [][2]cairn.NodeID) Graph {
 	return g
 }
 
+// HasWorkingLink reports whether the node is known to reach another.
+func (g Graph) HasWorkingLink(id cairn.NodeID) bool {
+	return slices.ContainsFunc(g.nodes, func(other cairn.NodeID) bool { return g.works(id, other) })
+}
+
 func (g Graph) works(a, b cairn.NodeID) bool {
 	isBroken, isKnown := g.broken[pairOf(a, b)]
 	return isKnown && !isBroken
