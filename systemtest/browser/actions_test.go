@@ -97,8 +97,14 @@ func (s *consoleFixture) testConsoleActions() {
 	s.runActions(chromedp.WaitVisible(chromedp.CSS(`button[aria-label="Freeze pool n1/data"]`)))
 
 	s.goToPage("node/" + s.node.Name)
-	s.fillAndSubmitDialog("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, "")
-	awaitDialogClosed()
+	const warning = "one more failure stops all changes"
+	closeDialog := func() { s.t.Helper(); s.runActions(chromedp.KeyEvent(kb.Escape)); awaitDialogClosed() }
+	s.runActions(chromedp.Click(chromedp.CSS(fmt.Sprintf("button[aria-label=%q]", "Drain node "+s.node.Name))))
+	s.awaitText("dialog", warning) // The dialog warns before any request.
+	closeDialog()
+	s.fillAndSubmitDialog("Drain node "+s.node.Name, "cairn node drain "+s.node.Name, warning)
+	s.awaitScript(`!document.querySelector('dialog button.main')`)
+	closeDialog()
 	s.fillAndSubmitDialog("Stop draining node "+s.node.Name, "cairn node drain "+s.node.Name+" --undo", "")
 	awaitDialogClosed()
 	s.testMoveWithManualCutOver()
