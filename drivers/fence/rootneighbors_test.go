@@ -157,20 +157,28 @@ func TestRootAnnouncementsPassNeighborSuppression(t *testing.T) {
 func TestRootProbesPassNeighborSuppression(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.suppressNeighbors()
+		// Recent kernels flood standard probes. The rules make them behave like older ones.
+		n.runInClientNamespace("nft", `table bridge old { chain flood {
+			type filter hook forward priority 0
+			ether daddr ff:ff:ff:ff:ff:ff arp saddr ip 0.0.0.0 drop
+			ip6 saddr :: drop
+		}; }`)
 		findOwner := func(address string) net.HardwareAddr {
 			owner, err := new(rawnet.Neighbors).FindOwner(t.Context(), "eth0", netip.MustParseAddr(address))
 			n.must(err)
 			return owner
 		}
+		// The node's kernel does not know these addresses, so only probes get responses from them.
+		n.runInClientNamespace("sh", "-ec", "ip address add 10.0.0.3/24 dev far; ip address add fd00::3/64 dev far nodad")
 		var client net.HardwareAddr
-		for _, address := range []string{"10.0.0.2", "fd00::2"} {
+		for _, address := range []string{"10.0.0.3", "fd00::3"} {
 			n.waitFor("the owner of "+address, func() bool { client = findOwner(address); return client != nil })
 		}
 		// The bridge now responds from its cache, for an address that the client has and one that it had.
-		for _, address := range []string{"10.0.0.2", "10.0.0.9"} {
+		for _, address := range []string{"10.0.0.3", "10.0.0.9"} {
 			n.runInClientNamespace("ip", "neighbour", "replace", address, "lladdr", client.String(), "dev", "evpn", "nud", "noarp")
 		}
-		n.waitFor("the owner behind the cache", func() bool { return findOwner("10.0.0.2") != nil })
+		n.waitFor("the owner behind the cache", func() bool { return findOwner("10.0.0.3") != nil })
 		if owner := findOwner("10.0.0.9"); owner != nil {
 			t.Errorf("a stale entry of the bridge makes %s the owner", owner)
 		}
