@@ -21,6 +21,7 @@ func (a *App) newNodeRetireCmd() *cobra.Command {
 		use: "retire", args: []arg{nodeArg}, short: "Move all replicas off a node, and remove it from the cluster",
 		long: `Drain a node, move all its replicas to other nodes, and remove it from the cluster. Each replica is deleted only when its
 replacement is in sync, so no share or volume loses redundancy. If one has no other place, the command changes nothing.
+The exception is the third replica of a type with two, such as pair: if no other node has a pool for it, it is removed.
 
 The command waits until the node is empty. If you interrupt it, the cluster still moves the replicas: repeat the command
 to remove the node, or end the retirement with cairn node drain --undo. The server on the node stops by itself.`,

@@ -120,9 +120,9 @@ cairn share create docs --size 10GiB --dry-run`,
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default with --from or --from-snapshot: that of the source)")
 	typeHelp := n.adaptHelpText("share type")
 	if n == volumes {
-		typeHelp += "; the built-in type " + cairn.MirroredType + " replicates synchronously, and " + cairn.ReplicatedVolumeType + " asynchronously"
+		typeHelp += "; the built-in types " + cairn.MirroredType + " and " + cairn.PairType + " replicate synchronously, and " + cairn.ReplicatedVolumeType + " asynchronously"
 	} else {
-		typeHelp += "; the built-in type " + cairn.MirroredShareType + " replicates NFS and SMB shares synchronously, and " + cairn.ReplicatedType + " any share asynchronously"
+		typeHelp += "; the built-in types " + cairn.MirroredShareType + " and " + cairn.PairShareType + " replicate NFS and SMB shares synchronously, and " + cairn.ReplicatedType + " any share asynchronously"
 	}
 	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
@@ -131,7 +131,7 @@ cairn share create docs --size 10GiB --dry-run`,
 	if n == fileShares {
 		cmd.Flags().Int32Var(&in.Replicas, "replicas", 1, replicasHelp+", which is 3 for "+cairn.MirroredShareType)
 	} else {
-		cmd.Flags().Int32Var(&in.Replicas, "replicas", 0, replicasHelp+" (default: 1, or 3 for a synchronous type such as "+cairn.MirroredType+")")
+		cmd.Flags().Int32Var(&in.Replicas, "replicas", 0, replicasHelp+" (default: 1, or 3 for a synchronous type such as "+cairn.MirroredType+", or 2 for "+cairn.PairType+")")
 	}
 	cmd.Flags().StringVar(&in.SourceShare, "from", "", n.adaptHelpText("start with the current data of another share: its `NAME` or ID"))
 	cmd.Flags().StringVar(&in.SourceSnapshot, "from-snapshot", "", n.adaptHelpText("start with the data of a snapshot: `SHARE/SNAPSHOT` or its ID"))
