@@ -1020,9 +1020,9 @@ type CreateShareRequest struct {
 	SourceSnapshot string `protobuf:"bytes,9,opt,name=source_snapshot,json=sourceSnapshot,proto3" json:"source_snapshot,omitempty"`
 	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,10,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// Number of replicas, each on a different node; 0 means 1, or for a type with
-	// replication_type=sync the larger of 3 and min_copies. More than one requires a type with
-	// replication.
+	// Number of replicas, each on a different node. 0 means the type's default_replicas, or else 1,
+	// or for a type with replication_type=sync the larger of 3 and min_copies. With min_copies=1, that
+	// is 2 while only two nodes can have them. More than one requires a type with replication.
 	Replicas int32 `protobuf:"varint,11,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// An address with prefix length, such as 10.0.0.9/24, that moves with the active replica. It is
 	// for NFS shares whose type has automatic failover.
@@ -3409,7 +3409,8 @@ type RetypeShareRequest struct {
 	Hold bool `protobuf:"varint,7,opt,name=hold,proto3" json:"hold,omitempty"`
 	// Add replicas until the share has this many. It needs a type with replication. 0 means the
 	// type's default. With a synchronous type, it means min_copies if the volume is already
-	// synchronous, or has working standbys and the type does not set default_replicas.
+	// synchronous, or has working standbys and the type does not set default_replicas. A volume that
+	// would lose its spare replica to a higher min_copies gets the type's default.
 	Replicas int32 `protobuf:"varint,8,opt,name=replicas,proto3" json:"replicas,omitempty"`
 	// Accept that the share is not served at the end of the copy, and that its clients must then
 	// mount it again. An NFS or SMB share needs this to get its first synchronous type.
