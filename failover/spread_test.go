@@ -108,6 +108,11 @@ func TestShareServerFailsOverToLessLoadedNode(t *testing.T) {
 func TestFailoverOfManySharesIsEven(t *testing.T) {
 	const shares = 1000
 	f := newFixture(t, 3)
+	for i := 1; i <= 3; i++ {
+		row := *f.View().Node(nodeID(i))
+		row.CommandVersion = fsm.CurrentVersion
+		f.mustApply(&fsm.RegisterNode{Node: row})
+	}
 	for i := range shares {
 		f.addShare(fmt.Sprint("s", i), "auto", 1, 2, 3)
 	}

@@ -59,7 +59,11 @@ func (p Roles) Rank(candidates []Candidate) []Candidate {
 	if len(candidates) < 2 {
 		return candidates
 	}
-	share := p.View.Share(candidates[0].Row.Share)
+	return p.rank(p.View.Share(candidates[0].Row.Share), candidates)
+}
+
+// rank is Rank for a caller that has the share's row, whose decoding costs more than the sort.
+func (p Roles) rank(share *cairn.Share, candidates []Candidate) []Candidate {
 	history, groupNode := p.historyOf(share), p.groupNode(share)
 	return slices.SortedFunc(slices.Values(candidates), func(a, b Candidate) int {
 		return cmp.Or(history.compareMerit(a, b), p.compareNodes(a.Node.ID, b.Node.ID, groupNode), cmp.Compare(a.Row.ID, b.Row.ID))

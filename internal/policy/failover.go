@@ -80,12 +80,12 @@ func (p Roles) safeStandbys(o Outage) ([]Candidate, Choice) {
 	case set != nil && len(able) == 0:
 		return nil, lacks(causeNotInSync, "has no complete mirror")
 	case set != nil:
-		return p.Rank(classifyMirrors(set, able)), Choice{}
+		return p.rank(o.Share, classifyMirrors(set, able)), Choice{}
 	case len(able) == 0:
 		return nil, lacks(causeNotInSync, "has no sync point")
 	}
 	returned := p.best(classifySyncPoints(filter(able, func(c Candidate) bool { return p.View.IsBackFromAbsence(c.Row) })))
-	if able = p.Rank(p.withKnownData(o, able)); len(able) == 0 && returned != nil {
+	if able = p.rank(o.Share, p.withKnownData(o, able)); len(able) == 0 && returned != nil {
 		return nil, p.losesTooMuch(o, *returned, fmt.Sprintf("it is out_of_sync, and may lose only %s unless type %s has a max_rpo", p.scaled(maxAvoidableLoss), t.Name))
 	} else if len(able) == 0 {
 		return nil, lacks("no candidate reported a sync point", "has no sync point")
@@ -113,7 +113,8 @@ func (p Roles) FailOver(outages []Outage) []Choice {
 	}
 	nodes := p.chooseServerNodes(outages, safe)
 	for _, i := range p.spreadingOrder(outages, safe) {
-		o, ranked := outages[i], p.Rank(safe[i])
+		o := outages[i]
+		ranked := p.rank(o.Share, safe[i])
 		// A share that cannot go with its server still fails over, and is reunited with it later.
 		to := &ranked[max(0, slices.IndexFunc(ranked, func(c Candidate) bool { return c.Node.ID == nodes[o.Share.Server] }))]
 		if choices[i] = p.waitForBlamedNode(o, p.estimateLoss(o, to)); choices[i].To != nil {
