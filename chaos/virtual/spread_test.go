@@ -26,8 +26,8 @@ type spreadCase struct {
 func TestRolesSpreadAndReturn(t *testing.T) {
 	const steadyTime = scale * policy.BudgetWindow
 	for name, test := range map[string]struct{ even, failedOver []int }{
-		"three storage nodes": {[]int{4, 4, 4}, []int{0, 6, 6}},
-		"a pair":              {[]int{4, 4}, []int{0, 8}},
+		"three storage nodes":  {[]int{4, 4, 4}, []int{0, 6, 6}},
+		"a pair and a witness": {[]int{4, 4}, []int{0, 8}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := newScratchDir(t)
@@ -56,6 +56,7 @@ func (c *spreadCase) setUp(w *world, dir string, roles []int) bool {
 	w.diskFaultPercent, w.isFrugal, w.machines = 0, true, nil
 	for i := range 3 {
 		w.machines = append(w.machines, w.newMachine(i+1, dir))
+		w.machines[i].isWitness = i >= len(roles)
 	}
 	if !w.bootstrapCluster() {
 		return false
