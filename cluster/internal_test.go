@@ -21,7 +21,8 @@ import (
 func parseVoterCandidates(text string) []voterCandidate {
 	var servers []voterCandidate
 	for _, word := range strings.Fields(text) {
-		s := voterCandidate{id: raft.ServerID(word[:1]), zone: word[2:]}
+		word, isWitness := strings.CutSuffix(word, "*")
+		s := voterCandidate{id: raft.ServerID(word[:1]), zone: word[2:], isWitness: isWitness}
 		switch word[1] {
 		case 'L':
 			s.isVoter, s.isLeader, s.healthy = true, true, true
@@ -68,6 +69,14 @@ func TestPlanVoterChanges(t *testing.T) {
 		{"the surplus voter is in the fullest zone", "1La 2vb 3vc 4va", "", "4"},
 		{"an even spread stays", "1La 2va 3vb 4vb 5vc 6sc", "", ""},
 		{"a failed voter is replaced in the emptiest zone", "1La 2va 3vb 4vb 5Vc 6sa 7sc", "7", "5"},
+		{"two storage nodes and the witness vote", "1L 2s 3s*", "2 3", ""},
+		{"the witness of one storage node does not vote", "1L 2s*", "", ""},
+		{"the witness stops voting when one storage node remains", "1L 2v*", "", "2"},
+		{"a third storage node takes the witness's vote", "1L 2v* 3v 4s", "4", "2"},
+		{"the witness is the surplus voter", "1L 2v 3v* 4v", "", "3"},
+		{"the witness replaces a failed voter", "1L 2v 3V 4s*", "4", "3"},
+		{"four storage nodes and the witness vote", "1L 2v 3v 4s 5s*", "4 5", ""},
+		{"the witness keeps the vote of a third zone", "1La 2vb 3vc* 4sa", "", ""},
 		{"a leader without its own heartbeat stays a voter", "1L 2v 3v", "", ""},
 	} {
 		t.Run(test.name, func(t *testing.T) {
@@ -90,6 +99,7 @@ func TestVoterChangesConverge(t *testing.T) {
 		for i := range random.IntN(9) {
 			servers = append(servers, parseVoterCandidates(fmt.Sprintf("%d%c%c", i+1, "vVsnx"[random.IntN(5)], "abc"[random.IntN(3)]))...)
 		}
+		servers[len(servers)-1].isWitness = len(servers) > 2 && random.IntN(2) == 0
 		for round := 0; ; round++ {
 			promote, demote := planVoterChanges(slices.Clone(servers))
 			if len(promote)+len(demote) == 0 {
@@ -120,7 +130,9 @@ func TestVoterChangesConverge(t *testing.T) {
 					healthyAfter++
 				}
 			}
-			if healthyAfter < healthyBefore && healthyAfter < 3 {
+			// The last storage node is better off without the witness.
+			isLastStorageNode := healthyBefore == 2 && servers[len(servers)-1].isWitness && slices.Contains(demote, servers[len(servers)-1].id)
+			if healthyAfter < healthyBefore && healthyAfter < 3 && !isLastStorageNode {
 				t.Fatalf("leaves %d healthy voters of %d: %+v", healthyAfter, healthyBefore, servers)
 			}
 		}

@@ -165,7 +165,7 @@ func (v *View) findDownNodeOfCreation(s *cairn.Share) (_ cairn.NodeID, why strin
 			return source.Node, "no other node has the data to clone"
 		}
 	case !isDown(active):
-	case s.Pinned, len(s.Zones) > 0 && !slices.ContainsFunc(slices.Collect(v.Nodes()), isAllowed):
+	case s.Pinned, len(s.Zones) > 0 && !slices.ContainsFunc(slices.Collect(v.StorageNodes()), isAllowed):
 		return active.Node, "the request allows no other node"
 	case active.Have.Presence == cairn.Present && !v.canRestartRestore(s), active.Want.Adopt != "", s.CopyOf != "", s.Source != "" && set != nil:
 		return active.Node, "no other node can continue the creation"

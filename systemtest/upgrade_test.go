@@ -45,6 +45,7 @@ func TestUpgrade(t *testing.T) {
 		{"Checksums", "0.4.0", testUpgradeChecksums},
 		{"MirroredShare", "0.4.0", testUpgradeMirroredShare},
 		{"AfterCrash", "0.5.0", testUpgradeAfterCrash},
+		{"Witness", "0.5.0", testUpgradeWitness},
 	} {
 		if slices.Contains(included, c.since) {
 			t.Run(c.name, func(t *testing.T) {

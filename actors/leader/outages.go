@@ -36,7 +36,7 @@ func (o *outages) observe(view *fsm.View, downSince func(cairn.NodeID) time.Time
 		DownFor: make(map[cairn.NodeID]time.Duration), LostFor: make(map[cairn.ReplicaID]time.Duration),
 		FullFor: make(map[cairn.ShareID]time.Duration), FailingFor: make(map[cairn.PoolID]time.Duration),
 	}
-	for node := range view.Nodes() {
+	for node := range view.StorageNodes() {
 		if report.Nodes++; node.State == cairn.NodeDown {
 			report.DownFor[node.ID] = now.Sub(downSince(node.ID))
 		}

@@ -85,7 +85,7 @@ func Start(t *testing.T, n int) *Cluster {
 func (c *Cluster) Grow(n int) {
 	c.t.Helper()
 	for len(c.Nodes) < n {
-		c.addNode()
+		c.addNode(fmt.Sprintf("n%d", len(c.Nodes)+1), false)
 	}
 	c.Settle()
 }
@@ -135,10 +135,17 @@ func Voters(n int) int {
 	return n
 }
 
-func (c *Cluster) addNode() {
+// AddWitness joins a witness and starts it. It does not wait until the witness votes.
+func (c *Cluster) AddWitness(name string) *Server {
+	c.t.Helper()
+	c.addNode(name, true)
+	return c.Nodes[len(c.Nodes)-1]
+}
+
+func (c *Cluster) addNode(name string, isWitness bool) {
 	c.t.Helper()
 	index := len(c.Nodes)
-	s := &Server{Name: fmt.Sprintf("n%d", index+1), DataDir: filepath.Join(c.dir, fmt.Sprintf("n%d", index+1))}
+	s := &Server{Name: name, DataDir: filepath.Join(c.dir, fmt.Sprintf("n%d", index+1))}
 	if index == 0 {
 		if _, err := cluster.Init(cluster.InitConfig{
 			DataDir: s.DataDir, NodeName: s.Name, ClusterName: "test", Hosts: []string{"127.0.0.1"}, Patience: Patience,
@@ -146,7 +153,7 @@ func (c *Cluster) addNode() {
 			c.t.Fatal(err)
 		}
 	} else {
-		config := cluster.JoinConfig{DataDir: s.DataDir, Token: c.Token(s.Name), Hosts: []string{"127.0.0.1"}}
+		config := cluster.JoinConfig{DataDir: s.DataDir, Token: c.Token(s.Name), Hosts: []string{"127.0.0.1"}, IsWitness: isWitness}
 		c.WaitFor(s.Name+" joins", func() bool {
 			_, err := cluster.Join(c.t.Context(), config)
 			return c.hasSucceeded(err)
@@ -236,7 +243,7 @@ func (c *Cluster) newLogger(name string) *slog.Logger {
 	return slog.New(handler).With("on", name)
 }
 
-// Announce registers a node with one pool.
+// Announce registers a node, with one pool unless it is a witness.
 func (c *Cluster) Announce(index int) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), waitTimeout)
@@ -246,7 +253,11 @@ func (c *Cluster) Announce(index int) {
 		ID: cairn.MakePoolID(s.Identity().Node, "p"), Node: s.Identity().Node, Name: "p", Driver: "dir", Total: 1 << 40,
 		Protocols: []cairn.Protocol{cairn.ProtocolWebDAV}, OverSubscriptionPercent: 100,
 	}
-	if err := s.Node.Announce(ctx, cairn.Node{HTTPAddress: "127.0.0.1:1"}, []cairn.Pool{pool}); err != nil {
+	row, pools := cairn.Node{HTTPAddress: "127.0.0.1:1"}, []cairn.Pool{pool}
+	if s.Identity().IsWitness {
+		row, pools = cairn.Node{}, nil
+	}
+	if err := s.Node.Announce(ctx, row, pools); err != nil {
 		c.t.Fatalf("announce %s: %v", s.Name, err)
 	}
 }

@@ -148,7 +148,7 @@ func (s replicaSet) placeFirst(attempts []Request) (_ cairn.PoolID, first error)
 // unusedZones returns the zones in which no replica counts towards the share's spread.
 func unusedZones(v *fsm.View, share *cairn.Share) (zones []string) {
 	used := zonesOf(v, share)
-	for node := range v.Nodes() {
+	for node := range v.StorageNodes() {
 		if node.Zone != "" && !slices.Contains(used, node.Zone) && !slices.Contains(zones, node.Zone) {
 			zones = append(zones, node.Zone)
 		}

@@ -60,7 +60,7 @@ func (p *Planner) MoveServer(v *fsm.View, server *cairn.ShareServer, target cair
 	var bestBytes int64
 	var rejection error
 	for node := range v.NodesByName() {
-		if node.ID != target && (target != "" || node.ID == server.Node) {
+		if node.ID != target && (target != "" || node.ID == server.Node || node.IsWitness) {
 			continue
 		}
 		c, bytes, err := p.placeServerShares(v, server, node, pool)

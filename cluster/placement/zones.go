@@ -108,7 +108,7 @@ func planSpread(v *fsm.View, share *cairn.Share, candidates func() []Candidate) 
 func crowdedShares(v *fsm.View) iter.Seq[*cairn.Share] {
 	return func(yield func(*cairn.Share) bool) {
 		nodesIn := make(map[string]int)
-		for node := range v.Nodes() {
+		for node := range v.StorageNodes() {
 			nodesIn[node.Zone]++
 		}
 		type shareInZone struct {
@@ -117,7 +117,7 @@ func crowdedShares(v *fsm.View) iter.Seq[*cairn.Share] {
 		}
 		var crowded []cairn.ShareID
 		seen := make(map[shareInZone]bool)
-		for node := range v.Nodes() {
+		for node := range v.StorageNodes() {
 			if len(nodesIn) == 1 || nodesIn[node.Zone] == 1 {
 				continue
 			}

@@ -81,7 +81,7 @@ function countReplicasByNode(shares) {
 function renderNodeCard(node, cluster, pools, counts = { active: 0, standby: 0 }) {
   const isLeader = node.name === cluster.leader, up = node.state === 'up';
   return h('article', { class: `node ${up ? '' : 'down'}`, 'aria-label': `Node ${node.name}` },
-    h('h3', {}, nodeLink(node.name), isLeader && h('span', { class: 'badge' }, 'leader')),
+    h('h3', {}, nodeLink(node.name), isLeader && h('span', { class: 'badge' }, 'leader'), node.witness && h('span', { class: 'badge' }, 'witness')),
     h('p', {}, up ? statusMark('good', 'up') : statusMark('bad', node.lost ? 'lost' : 'down'), node.draining && [' ', statusMark('busy', 'draining')]),
     h('p', { class: 'small' }, `serves ${counts.active}, ${pluralize(counts.standby, 'standby', 'standbys')}`),
     pools.filter(pool => pool.node === node.name).map(pool => h('div', { class: 'pool' },

@@ -43,12 +43,12 @@ export async function protocolOptions(noun) {
 }
 
 /**
- * nodeOptions lists the nodes that are up.
+ * nodeOptions lists the storage nodes that are up.
  * @returns {Promise<string[][]>}
  */
 export async function nodeOptions() {
   const { nodes = [] } = await list('NodeService/ListNodes', {});
-  return nodes.filter(node => node.state === 'up').map(node => [node.name, node.name]);
+  return nodes.filter(node => node.state === 'up' && !node.witness).map(node => [node.name, node.name]);
 }
 
 /**

@@ -33,8 +33,10 @@ export function draw(main, answers, events, session, { id }) {
     renderError(found),
     h('section', { class: 'why' }, renderHeading('Diagnosis', renderCommand('why', `node/${node.name}`)), renderError(why), renderExplanation(why.value)),
     renderFacts([
-      ['Role', node.raftRole], ['Zone', node.zone], ['Replicas', node.replicas], ['API', node.address],
-      ['Console', h('a', { href: `https://${node.httpAddress}/console/` }, node.httpAddress)], ['Configuration', configLink(session, node.name, 'values in effect')],
+      ['Role', node.witness ? `witness, ${node.raftRole}` : node.raftRole], ['Zone', node.zone], ['Replicas', node.replicas], ['API', node.address],
+      ...(node.witness ? [] : [
+        ['Console', h('a', { href: `https://${node.httpAddress}/console/` }, node.httpAddress)], ['Configuration', configLink(session, node.name, 'values in effect')],
+      ]),
     ]),
     h('section', {}, renderHeading('Pools', renderCommand('pool', 'list')), renderError(disks), (disks.value?.pools ?? []).filter(pool => pool.node === node.name).map(pool =>
       h('div', { class: 'pool' }, h('h3', {}, pool.name.split('/').pop(), h('span', { class: 'small' }, ` ${pool.driver}`)), renderFault(pool.fault), poolBar(pool),

@@ -350,6 +350,9 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	conditions := q.view.NodeConditions(q.raft.nodeWithCurrentLiveness(n))
 	q.addHealthConditionLines(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
+	if n.IsWitness {
+		f.addLine("role", "witness: it has no pool and no keys, and serves no client")
+	}
 	if n.IsRetiring {
 		f.addLine("retiring", "its replicas move to other nodes; to see what is left, an administrator can run: cairn node retire %s --dry-run", n.Name)
 	}

@@ -35,6 +35,8 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 				err = errors.New("it is down; start it, or remove it by force if it is lost")
 			case len(slices.Collect(v.Nodes())) == 1:
 				err = errors.New("it is the last node of the cluster")
+			case !n.IsWitness && len(slices.Collect(v.StorageNodes())) == 1:
+				err = errors.New("it is the last storage node of the cluster")
 			default:
 				err = cmp.Or(checkRemovalKeepsQuorum(v, n, s.cfg.Membership.Status()), s.checkRetirement(ctx, c))
 			}

@@ -156,6 +156,9 @@ func (a *App) finishRestore(ctx context.Context, s *setup, restore *cluster.Rest
 			a.notef("then let node %s join again: cairn node token create --name %[1]s --rejoin", other)
 		}
 	}
+	if restore.Backup.View().Witness() != nil {
+		a.notef("then let the witness join again, with a new token: cairn node join TOKEN --witness")
+	}
 	if restore.NeedsConfirmation() {
 		a.notef("no backups are created until you run: cairn cluster confirm-restore")
 	}

@@ -145,6 +145,21 @@ func TestJoinChoosesConfiguration(t *testing.T) {
 	newTestMachine(t).expect(exitOK, "node elm at", "node", "join", c.Token("elm"))
 }
 
+func TestJoinAsWitness(t *testing.T) {
+	c, m := clustertest.Start(t, 1), newTestMachine(t)
+	token := c.Token("")
+	m.expect(exitUsage, "a witness has no pool", "node", "join", token, "--witness", "--pool-path", m.poolPath)
+	m.expect(exitOK, "witness oak at 127.0.0.1:7450", "node", "join", token, "--witness")
+	m.expect(exitOK, "now a member", "node", "join", token, "--witness")
+	m.expect(exitConflict, "delete the directory", "node", "join", token)
+	m.expect(exitConflict, "delete the directory", "node", "join", c.Token(""), "--witness")
+	m.expect(exitPrecondition, "is a witness", "cluster", "recover", "--config", m.configPath, "--lost", "n1")
+
+	former := newTestMachine(t)
+	former.mustSucceed(os.WriteFile(former.configPath, node.FirstConfiguration("elm", netip.MustParseAddr("127.0.0.1"), former.dataDir, former.poolPath), 0o644))
+	former.expect(exitUsage, "remove first_pool, first_protocols", "node", "join", c.Token(""), "--witness")
+}
+
 func TestJoinAfterMistakenInit(t *testing.T) {
 	token, m := clustertest.Start(t, 1).Token(""), newTestMachine(t)
 	m.addresses = []string{"127.0.0.1"}

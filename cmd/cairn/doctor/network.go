@@ -20,7 +20,7 @@ import (
 type Node struct {
 	Name    string
 	Address string        // address for gRPC, Raft and replication
-	HTTP    string        // address for WebDAV
+	HTTP    string        // address for WebDAV; empty for a witness
 	Ahead   time.Duration // how far the node's clock is ahead of the leader's
 }
 
@@ -28,11 +28,11 @@ type Node struct {
 // cluster's CA certificates.
 func Network(nodes []Node, roots *x509.CertPool) (checks []Check) {
 	for _, one := range nodes {
-		checks = append(checks,
-			Check{"port of " + one.Name, func(ctx context.Context) Finding { return checkReachable(ctx, one) }},
-			Check{"MTU to " + one.Name, func(ctx context.Context) Finding { return checkLargePackets(ctx, one, roots) }},
-			Check{"clock of " + one.Name, func(context.Context) Finding { return checkClockSkew(one) }},
-		)
+		checks = append(checks, Check{"port of " + one.Name, func(ctx context.Context) Finding { return checkReachable(ctx, one) }})
+		if one.HTTP != "" {
+			checks = append(checks, Check{"MTU to " + one.Name, func(ctx context.Context) Finding { return checkLargePackets(ctx, one, roots) }})
+		}
+		checks = append(checks, Check{"clock of " + one.Name, func(context.Context) Finding { return checkClockSkew(one) }})
 	}
 	return checks
 }

@@ -80,6 +80,12 @@ func checkDataDir(config node.Config) Finding {
 	case config.Name != "" && config.Name != id.Name:
 		return problemFinding("data_dir %s: belongs to node %s, but the configuration is for %s; set name = %q", config.DataDir, id.Name, config.Name, id.Name)
 	}
+	if id.IsWitness {
+		if err := config.CheckForWitness(); err != nil {
+			return problemFinding("%s", errorTextWithoutSentinel(err))
+		}
+		return okFinding("witness %s of cluster %s", id.Name, id.Cluster.Name)
+	}
 	if end := id.Credential().Leaf.NotAfter; time.Now().After(end) {
 		return adviceFinding("the certificate of node %s expired on %s; the server gets a new one when it reaches another node", id.Name, end.Format(time.DateOnly))
 	}
@@ -232,7 +238,10 @@ func checkOIDCFiles(config *node.OIDCConfig) Finding {
 type address struct{ key, network, address string }
 
 func portChecks(config node.Config) (checks []Check) {
-	all := []address{{"listen", "tcp", config.Listen}, {"gossip", "tcp", config.Gossip}, {"gossip over UDP", "udp", config.Gossip}, {"http", "tcp", config.HTTP}}
+	all := []address{{"listen", "tcp", config.Listen}, {"gossip", "tcp", config.Gossip}, {"gossip over UDP", "udp", config.Gossip}}
+	if !node.IsWitness(config) {
+		all = append(all, address{"http", "tcp", config.HTTP})
+	}
 	if config.NBD != nil {
 		all = append(all, address{"nbd.listen", "tcp", config.NBD.Listen})
 	}

@@ -99,7 +99,7 @@ func join(ctx context.Context, config Config, text string, isWitness bool) error
 	id, loadErr := cluster.LoadIdentity(config.DataDir)
 	switch {
 	case loadErr == nil && id.Cluster.ID == token.Cluster && (isWitness != id.IsWitness || isWitness && id.Node != token.Node):
-		return fmt.Errorf("data directory %s: belongs to node %s; to join in its place, stop its server and delete the directory with its keys: %w", config.DataDir, id.Name, cairn.ErrExists)
+		return fmt.Errorf("data directory %s: belongs to node %s; if that is the witness or has left the cluster, stop its server, delete the directory, and join again: %w", config.DataDir, id.Name, cairn.ErrExists)
 	case loadErr != nil || id.Node != token.Node || id.Cluster.ID != token.Cluster:
 		return err
 	case config.Name != "" && config.Name != id.Name:

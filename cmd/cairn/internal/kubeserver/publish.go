@@ -64,7 +64,7 @@ func (s *Server) Publish(ctx context.Context, config node.Config) error {
 	}
 	var addresses []string
 	for _, n := range nodes.GetNodes() {
-		if n.GetAddress() != "" { // A node has none until it has started.
+		if n.GetAddress() != "" && !n.GetWitness() { // A node has none until it has started.
 			addresses = append(addresses, n.GetAddress())
 		}
 	}

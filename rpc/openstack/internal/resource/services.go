@@ -42,6 +42,9 @@ func ListServices(r *rest.Request, format cairn.Format) ([]Service, error) {
 	var services []Service
 	nodes := map[string]*pb.Node{}
 	for _, n := range response.GetNodes() {
+		if n.GetWitness() {
+			continue
+		}
 		nodes[n.GetName()] = n
 		services = append(services, Service{Binary: scheduler, Host: n.GetName(), Node: n})
 	}
