@@ -89,6 +89,9 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 		return nil, err
 	}
 	config.setDefaults(id.Patience)
+	if id.IsWitness {
+		shortenLog(&config.Timing.Raft)
+	}
 	n := &Node{config: config, identity: id, machine: fsm.New(), claim: newClaim(), downtime: newDowntimeRecorder(config)}
 	hasDowntimeFile, err := n.downtime.Load(time.Now())
 	if err != nil {

@@ -3,8 +3,10 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/consensus"
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/fsm"
 )
@@ -14,6 +16,11 @@ func memberSubject(id cairn.NodeID, isWitness bool) identity.Subject {
 		return identity.Subject{Kind: identity.SubjectWitness, Name: string(id)}
 	}
 	return identity.Subject{Kind: identity.SubjectNode, Name: string(id)}
+}
+
+// shortenLog limits the memory of a witness, because the log's database is mapped.
+func shortenLog(t *consensus.Timing) {
+	t.SnapshotEvery, t.TrailingLogs, t.SnapshotCheck = min(t.SnapshotEvery, 2048), min(t.TrailingLogs, 1024), min(t.SnapshotCheck, 10*time.Second)
 }
 
 // signMember issues the certificate of a storage node or a witness.

@@ -8,10 +8,12 @@ import (
 	"encoding/pem"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -75,8 +77,9 @@ func TestWitnessHasNoSecrets(t *testing.T) {
 	s := &secretTracker{cluster: c, byOrigin: map[string]string{}, isFreeText: map[string]bool{}}
 	s.createClusterSecrets(false)
 	c.mustRun(nil, "alert", "add", "pager", "--webhook", "http://127.0.0.1:1/"+s.newSecret("webhook"), "--no-test")
-	s.trackKeysIn(filepath.Join(first.DataDir(), "identity"))
-	delete(s.byOrigin, filepath.Join(first.DataDir(), "identity", "identity.json")+" GossipKey")
+	maps.DeleteFunc(s.byOrigin, func(origin, _ string) bool { // It needs these two keys.
+		return origin == filepath.Join(witness.DataDir(), "identity", "node.pem") || strings.HasSuffix(origin, "GossipKey")
+	})
 	s.trackClusterKeys(first, "at first")
 	c.mustRun(nil, "cluster", "ca", "replace")
 	s.trackClusterKeys(first, "during the rotation")
