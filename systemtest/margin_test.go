@@ -41,7 +41,9 @@ func TestSingleCopyIsReported(t *testing.T) {
 				texts = findMissing(news, texts)
 			}
 		}
-		if o := c.runCLI("node", "maintenance", b.Name, "--dry-run"); !strings.Contains(o.stderr, "no other copy in default/db, default/docs") {
+		operator := c.t.TempDir() + "/olga.toml"
+		c.mustRun(nil, "user", "create", "olga", "--role", "operator", "--out", operator)
+		if o := runCLIAs(c.ctx, operator, "node", "maintenance", b.Name, "--dry-run"); !strings.Contains(o.stderr, "no other copy in default/db, default/docs") {
 			c.t.Errorf("maintenance does not warn: %s", o.stderr)
 		}
 

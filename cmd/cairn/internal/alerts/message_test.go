@@ -24,3 +24,12 @@ func TestMailHasEachCauseOnce(t *testing.T) {
 		}
 	}
 }
+
+func TestReturnedMirrorIsNoLongerReportedAsDown(t *testing.T) {
+	unserved := shareCondition("a", cairn.HealthUnavailable, cairn.ReasonNodeDown)
+	reported, _ := groupConditions([]cairn.Condition{shareCondition("a", cairn.HealthAtRisk, cairn.ReasonStandbyDown)}, nil)
+	current, _ := groupConditions([]cairn.Condition{unserved, shareCondition("a", cairn.HealthAtRisk, cairn.ReasonStandbyStale)}, reported)
+	if p := current[key{"a", classRedundancy}]; p.Count > 0 {
+		t.Errorf("the problem %+v continues", p)
+	}
+}

@@ -93,7 +93,8 @@ func groupConditions(conditions []cairn.Condition, reported problems) (problems,
 	// A node that is down hides the other conditions of itself, its pools and its shares.
 	for k, p := range reported {
 		node, _ := cairn.PoolID(k.owner).Split()
-		if all[k].Count == 0 && seen[key{string(node), string(cairn.ReasonNodeDown)}] {
+		isMirrorBack := k.class == classRedundancy && seen[key{k.owner, string(cairn.ReasonStandbyStale)}]
+		if all[k].Count == 0 && !isMirrorBack && seen[key{string(node), string(cairn.ReasonNodeDown)}] {
 			all[k] = p
 		}
 	}
