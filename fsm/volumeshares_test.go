@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"cmp"
+	"fmt"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -31,6 +32,26 @@ func TestShareIsUnavailableOnlyAtTheEndOfConversion(t *testing.T) {
 	v = expectLastCommand(t, copying+"; advance-conversion r-next attempt=1 prepared", "")
 	if got := v.ShareConditions(v.Share("s-home")); len(got) != 1 || got[0].Reason != cairn.ReasonConverting || got[0].Health != cairn.HealthUnavailable {
 		t.Errorf("conditions: %+v", got)
+	}
+}
+
+func TestPairShareTypeIsStoredWithWitness(t *testing.T) {
+	const second = "pools n2 files:1TiB:with~volume_smb;"
+	witness := fmt.Sprintf("token k w expires=9999; use-token k witness; node w witness version=%d; pools w;", CurrentVersion)
+	for name, test := range map[string]struct {
+		commands string
+		isStored bool
+	}{
+		"no witness":       {second, false},
+		"one storage node": {witness, false},
+		"witness last":     {second + witness, true},
+		"witness first":    {witness + second, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := expectLastCommand(t, volumeSharePool+test.commands, "").Type(cairn.PairShareType); (got != nil) != test.isStored {
+				t.Errorf("the stored type is %v", got)
+			}
+		})
 	}
 }
 
