@@ -7,15 +7,15 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// YieldingTypesVersion is the command version that introduced cairn.YieldingTypes.
-const YieldingTypesVersion = 11
+// yieldingTypesVersion is the command version that introduced cairn.YieldingTypes.
+const yieldingTypesVersion = 11
 
 // VersionOfBuiltInType returns the command version from which a cluster offers a built-in type. A
 // type that a later release adds needs a case of its own.
 func VersionOfBuiltInType(t *cairn.ShareType) uint32 {
 	switch {
 	case cairn.YieldingType(t.Name) != nil:
-		return YieldingTypesVersion
+		return yieldingTypesVersion
 	case t.PutsFilesOnVolume():
 		return VolumeSharesVersion
 	}

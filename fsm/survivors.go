@@ -31,6 +31,9 @@ func (v *View) Survivors(c Command) (survivors []Survivor) {
 			return v.survivorsOf(c.Share, slices.Collect(v.ReplicasOf(c.Share))...)
 		}
 	case *AdvanceMove:
+		if s := v.Share(c.Share); s != nil && c.Move == "" && v.RetiringThirdReplica(s) != nil {
+			return v.survivorsOf(c.Share, v.RetiringThirdReplica(s))
+		}
 		if move := v.Move(c.Share); move.Running() && v.StepOf(move) == MoveRemoves {
 			return v.survivorsOf(c.Share, v.Replica(move.From))
 		}

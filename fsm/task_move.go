@@ -52,6 +52,8 @@ type CutOver struct {
 
 // AdvanceMove performs the next step of a move, which the rows determine. The node of the active
 // replica proposes it. Promotion is the task ID to use if that step is a promotion.
+//
+// Without Move, it removes the result of View.RetiringThirdReplica.
 type AdvanceMove struct {
 	Node      cairn.NodeID
 	Share     cairn.ShareID
@@ -255,6 +257,9 @@ func (c *AdvanceMove) apply(tx *Tx) (string, error) {
 	share, err := tx.findShareActiveOn(c.Share, c.Node)
 	if err != nil {
 		return "", err
+	}
+	if third := tx.RetiringThirdReplica(share); third != nil && c.Move == "" {
+		return string(third.ID), tx.removeThirdReplica(third)
 	}
 	move := tx.Move(c.Share)
 	if surplus := tx.SurplusStandby(share); surplus != nil && move.ID == c.Move {

@@ -134,7 +134,7 @@ func (tx *Tx) sharesOfType(name string) (shares []*cairn.Share) {
 // renameType removes the row of a type, and changes the rows that refer to it by name.
 func (tx *Tx) renameType(from, to string) {
 	removeRow(tx, tx.types, from)
-	if tx.hasVersion(YieldingTypesVersion) {
+	if tx.hasVersion(yieldingTypesVersion) {
 		tx.renameTypeOfConversions(from, to)
 	}
 	for _, old := range tx.sharesOfType(from) {

@@ -76,12 +76,12 @@ const thirdReplicaPoll = 5 * time.Second
 // planThirdReplicaRemoval lets a cluster of three become a pair. The leader does not plan this, because
 // it cannot have the other replicas confirm their data.
 func (p *planner) planThirdReplicaRemoval() {
-	third := policy.RetiringThirdReplica(p.view, p.share)
+	third := p.view.RetiringThirdReplica(p.share)
 	if third == nil {
 		return
 	}
 	p.replanAfter(thirdReplicaPoll)
 	if !policy.ThirdReplicaDelay(p.view, third).Exists() && !p.view.HasOnlyCopyOfDivergedSnapshot(third) {
-		p.addStep(RemoveThird, &fsm.RemoveReplica{Replica: third.ID, VerifiesFirst: p.verifiesFirst()})
+		p.addStep(RemoveThird, &fsm.AdvanceMove{Node: p.Node, Share: p.share.ID})
 	}
 }

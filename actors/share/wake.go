@@ -7,7 +7,6 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // HasSnapshotSchedule reports whether the share is available and has a snapshot schedule, and the
@@ -38,7 +37,7 @@ func mayPlanCommands(v *fsm.View, s *cairn.Share, node cairn.NodeID) bool {
 		HasDeadline(v.Task(s.ID)) ||
 		fsm.IsReplicating(v.Task(s.ID)) ||
 		len(v.ImportsAndExportsOf(s)) > 0 ||
-		v.SurplusStandby(s) != nil || policy.RetiringThirdReplica(v, s) != nil ||
+		v.SurplusStandby(s) != nil || v.RetiringThirdReplica(s) != nil ||
 		v.HasVerification(s.ID) || len(v.VerifiedTasks(s)) > 0 ||
 		HasRunningMove(v, s, node)
 }

@@ -6,7 +6,6 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
-	"github.com/cairn-storage/cairn/internal/policy"
 )
 
 // requiredDriver returns the driver that a replica needs to replicate with one in the given pool. It
@@ -26,7 +25,7 @@ func DefaultReplicas(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) i
 	if t.Specs[cairn.SpecDefaultReplicas] != "" || replicas <= minCopies+1 {
 		return replicas
 	}
-	return min(replicas, max(len(policy.NodesForNewReplicas(v, t, protocol)), minCopies+1))
+	return min(replicas, max(len(v.NodesForNewReplicas(t, protocol)), minCopies+1))
 }
 
 // checkNodesForMirrors rejects a synchronous volume that has more replicas than there are nodes to

@@ -239,7 +239,7 @@ func (p *repairPlanner) planMove() {
 		p.plan(Repair{Kind: LeaveFullPool, Replica: from, Trigger: describePool(p.view, from, "is full")}, p.moveDelay(from))
 		return
 	}
-	if third := RetiringThirdReplica(p.view, p.share); third != nil { // The share's actor removes it.
+	if third := p.view.RetiringThirdReplica(p.share); third != nil { // The share's actor removes it.
 		p.mustWait(describePool(p.view, third, "is being retired"), ThirdReplicaDelay(p.view, third))
 		return
 	}

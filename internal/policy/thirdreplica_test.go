@@ -37,11 +37,15 @@ func TestRetiringThirdReplica(t *testing.T) {
 				event(c)
 			}
 			got, view := "", c.View()
-			if third := RetiringThirdReplica(view, view.Share("v")); third != nil {
+			if third := view.RetiringThirdReplica(view.Share("v")); third != nil {
 				got = cmp.Or(ThirdReplicaDelay(view, third).Cause, "remove")
 			}
 			if got != tc.want {
 				t.Errorf("got %q, want %q", got, tc.want)
+			}
+			result := c.Draft().Try(fsm.Meta{At: c.now.UnixNano()}, &fsm.AdvanceMove{Node: "n1", Share: "v"})
+			if (result.Err == nil) != (tc.want == "remove") {
+				t.Errorf("the removal returns %v", result.Err)
 			}
 		})
 	}

@@ -203,7 +203,7 @@ func (s *Server) tryRetiringReplica(draft *fsm.Draft, r *cairn.Replica) error {
 }
 
 func isThirdReplica(v *fsm.View, r *cairn.Replica) bool {
-	third := policy.RetiringThirdReplica(v, v.Share(r.Share))
+	third := v.RetiringThirdReplica(v.Share(r.Share))
 	return third != nil && third.ID == r.ID
 }
 
