@@ -91,7 +91,12 @@ func retypeMarginNotes(v *fsm.View, share *cairn.Share, c *fsm.RetypeShare) []st
 	}
 	desired := v.DesiredReplicas(share)
 	asyncStandbys := desired - policy.DesiredCopies(v, share)
-	return newShareMarginNotes(v, t, max(desired, has, int(c.DesiredReplicas))-asyncStandbys)
+	notes := newShareMarginNotes(v, t, max(desired, has, int(c.DesiredReplicas))-asyncStandbys)
+	minCopies, _ := t.MinCopies() // A stored type is valid.
+	if len(notes) == 0 && v.MirrorSet(share.ID) != nil && v.SpareCopies(share) > 0 && v.CountWorkingCopies(share) == minCopies {
+		notes = append(notes, fmt.Sprintf("warning: until another replica is in sync, its %s wait whenever one of its nodes is down", share.ClientNoun()))
+	}
+	return notes
 }
 
 // desiredReplicaNotes warns if a request lowers a share's number of replicas until none is spare. v is

@@ -151,6 +151,20 @@ func TestOwnPairTypeFitsTheCluster(t *testing.T) {
 	}
 }
 
+func TestCachedImageOfPairHasTwoReplicas(t *testing.T) {
+	c := newImageCluster(t, fsm.CurrentVersion)
+	c.addStorageNodes("n1")
+	c.mustApply(&fsm.DeleteType{Name: "boot"})
+	c.mustApply(&fsm.CreateType{Type: cairn.ShareType{
+		Name: "boot", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Clone: true, Specs: map[string]string{cairn.SpecMinCopies: "1"},
+	}})
+	c.cache("debian", gib)
+	c.reconcileReplicas()
+	if got := describeReplicas(c.clone("debian", gib, nil)); got != "2 of 2" {
+		t.Errorf("got %s replicas", got)
+	}
+}
+
 func TestOwnPairTypeCanFollowBuiltInOne(t *testing.T) {
 	c := newPairCluster(t)
 	first := c.createInSync(c.adminClient(), "first", cairn.PairType)
@@ -198,8 +212,8 @@ func TestRetypeOfPairAddsThirdReplica(t *testing.T) {
 			share := c.createInSync(c.adminClient(), "data", from)
 			c.addStorageNodes("n3", "n4")
 			got, err := c.adminClient().Shares().RetypeShare(t.Context(), &pb.RetypeShareRequest{Share: string(share.ID), Type: to})
-			if err != nil || describeReplicas(got.GetShare()) != "3 of 3" {
-				t.Errorf("got %s replicas (%v)", describeReplicas(got.GetShare()), err)
+			if c.expectNote(got, err, "until another replica is in sync"); describeReplicas(got.GetShare()) != "3 of 3" {
+				t.Errorf("got %s replicas", describeReplicas(got.GetShare()))
 			}
 		})
 	}
