@@ -232,7 +232,7 @@ func (s *Server) thirdReplicaNotes(node cairn.NodeID) []string {
 		return nil
 	}
 	slices.Sort(names)
-	return []string{"no other node can take the third replica of " + namelist.Join(names) + ", so it is removed; the two of the type remain"}
+	return []string{"no other node can take the third replica of " + namelist.Join(names) + ", so it is removed, and two replicas remain"}
 }
 
 // describeRetirement returns the sorted names of the replicas' shares, and what these wait for.
