@@ -115,23 +115,25 @@ func TestRootProbesAndAnnouncementsRespectARPInspection(t *testing.T) {
 	})
 }
 
-// suppressNeighbors puts a bridge between the node and the client, as an EVPN has. The client's
-// interface is then called far.
+// suppressNeighbors puts a bridge between the node and the client, as an EVPN has. It is in the node's
+// namespace, because a bridge floods no solicitation for an address of its own namespace.
 func (n *network) suppressNeighbors() {
-	n.runInClientNamespace("sh", "-ec", `
+	n.mustRun("sh", "-ec", `
 		ip address flush dev eth0
+		ip link set eth0 down
+		ip link set eth0 name tunnel
 		ip link add evpn type bridge mcast_snooping 0
-		ip link add tunnel type veth peer name far
-		for port in eth0 tunnel evpn; do echo 1 >/proc/sys/net/ipv6/conf/$port/disable_ipv6; done
+		ip link add near type veth peer name eth0
+		for port in near tunnel evpn; do echo 1 >/proc/sys/net/ipv6/conf/$port/disable_ipv6; done
 		echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore
-		ip link set eth0 master evpn
+		ip link set near master evpn up
 		ip link set tunnel master evpn up
 		ip link set tunnel type bridge_slave neigh_suppress on
 		ip link set evpn up
-		ip address add 10.0.0.2/24 dev far
-		ip address add fd00::2/64 dev far nodad
-		ip link set far up`)
-	n.mustRun("ip", "neighbour", "flush", "dev", "eth0")
+		ip address add 10.0.0.1/24 dev eth0
+		ip address add fd00::1/64 dev eth0 nodad
+		ip link set eth0 up`)
+	n.runInClientNamespace("ip", "neighbour", "flush", "dev", "eth0")
 	for _, server := range servers {
 		n.waitFor("the bridge", func() bool { _, err := n.dialFromClient(server); return errors.Is(err, syscall.ECONNREFUSED) })
 	}
@@ -144,11 +146,11 @@ func TestRootAnnouncementsPassNeighborSuppression(t *testing.T) {
 		n.must(err)
 		for _, text := range []string{"10.0.0.9/24", "fd00::9/64"} {
 			address := netip.MustParsePrefix(text)
-			n.runInClientNamespace("ip", "neighbour", "replace", address.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "far", "nud", "stale")
+			n.runInClientNamespace("ip", "neighbour", "replace", address.Addr().String(), "lladdr", "02:00:00:00:00:77", "dev", "eth0", "nud", "stale")
 			n.must(n.renew(newMachineAddresses(""), address))
 			n.waitFor("the client knows where "+text+" is", func() bool {
 				n.must(Announce("eth0", address.Addr()))
-				return strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", address.Addr().String(), "dev", "far"), card.HardwareAddr.String())
+				return strings.Contains(n.runInClientNamespace("ip", "neighbour", "show", address.Addr().String(), "dev", "eth0"), card.HardwareAddr.String())
 			})
 		}
 	})
@@ -158,7 +160,7 @@ func TestRootProbesPassNeighborSuppression(t *testing.T) {
 	runInNetNamespace(t, func(t *testing.T, n *network) {
 		n.suppressNeighbors()
 		// Recent kernels flood standard probes. The rules make them behave like older ones.
-		n.runInClientNamespace("nft", `table bridge old { chain flood {
+		n.mustRun("nft", `table bridge old { chain flood {
 			type filter hook forward priority 0
 			ether daddr ff:ff:ff:ff:ff:ff arp saddr ip 0.0.0.0 drop
 			ip6 saddr :: drop
@@ -169,14 +171,14 @@ func TestRootProbesPassNeighborSuppression(t *testing.T) {
 			return owner
 		}
 		// The node's kernel does not know these addresses, so only probes get responses from them.
-		n.runInClientNamespace("sh", "-ec", "ip address add 10.0.0.3/24 dev far; ip address add fd00::3/64 dev far nodad")
+		n.runInClientNamespace("sh", "-ec", "ip address add 10.0.0.3/24 dev eth0; ip address add fd00::3/64 dev eth0 nodad")
 		var client net.HardwareAddr
 		for _, address := range []string{"10.0.0.3", "fd00::3"} {
 			n.waitFor("the owner of "+address, func() bool { client = findOwner(address); return client != nil })
 		}
 		// The bridge now responds from its cache, for an address that the client has and one that it had.
 		for _, address := range []string{"10.0.0.3", "10.0.0.9"} {
-			n.runInClientNamespace("ip", "neighbour", "replace", address, "lladdr", client.String(), "dev", "evpn", "nud", "noarp")
+			n.mustRun("ip", "neighbour", "replace", address, "lladdr", client.String(), "dev", "evpn", "nud", "noarp")
 		}
 		n.waitFor("the owner behind the cache", func() bool { return findOwner("10.0.0.3") != nil })
 		if owner := findOwner("10.0.0.9"); owner != nil {
