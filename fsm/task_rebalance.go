@@ -122,6 +122,13 @@ func (v *View) Rebalance() *Rebalance {
 	return r
 }
 
+// UnfinishedRebalances returns the retained rebalances that have failed or were cancelled.
+func (v *View) UnfinishedRebalances() []*cairn.Task {
+	return slices.DeleteFunc(v.ClusterTasks(true), func(t *cairn.Task) bool {
+		return t.Kind != cairn.TaskRebalance || t.Running() || t.State == cairn.TaskSucceeded
+	})
+}
+
 // taskWithCurrentParams returns a copy of the rebalance's task with up-to-date Params.
 func (r *Rebalance) taskWithCurrentParams() *cairn.Task {
 	row := *r.Task

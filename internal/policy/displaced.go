@@ -37,10 +37,8 @@ func SteadyPools(v *fsm.View) (pools []*cairn.Pool) {
 // failed one promotion would also pause the hosts of the next volumes in vain.
 func (p Roles) CanStartRebalance() bool {
 	cooldown := p.window() * (rebalanceCooldown / BudgetWindow)
-	return p.View.CommandVersion() >= fsm.DisplacementVersion && !slices.ContainsFunc(p.View.ClusterTasks(true), func(t *cairn.Task) bool {
-		isRecent := p.Now.Sub(time.Unix(0, t.EndedAt)).Abs() < cooldown
-		return t.Kind == cairn.TaskRebalance && (t.Running() || t.State != cairn.TaskSucceeded && isRecent)
-	})
+	isRecent := func(t *cairn.Task) bool { return p.Now.Sub(time.Unix(0, t.EndedAt)).Abs() < cooldown }
+	return p.View.CommandVersion() >= fsm.DisplacementVersion && p.View.Rebalance() == nil && !slices.ContainsFunc(p.View.UnfinishedRebalances(), isRecent)
 }
 
 // ReturnTargets returns the standbys that an automatic rebalance may promote. steadySince has the time
