@@ -152,6 +152,10 @@ func (n *Node) noLeaderError() error {
 		}
 	}
 	slices.Sort(reachable)
+	if len(reachable) > len(voters)/2 {
+		return fmt.Errorf("cluster: has no leader that this node reaches, although %d of %d voters seem to answer %v; try another node: %w",
+			len(reachable), len(voters), reachable, cairn.ErrUnavailable)
+	}
 	return fmt.Errorf("cluster: has no leader; %d of %d voters seem to answer %v, but %d are needed: %w",
 		len(reachable), len(voters), reachable, len(voters)/2+1, cairn.ErrUnavailable)
 }
