@@ -3,6 +3,7 @@
 package busyclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,10 @@ type Config struct {
 	FirstAddress netip.Prefix
 	Dir          string        // for the clients' files
 	Interval     time.Duration // between two operations of a client
+	// VolumeType and ShareType replace the mirrored types.
+	VolumeType, ShareType string
+	// Files is how many files smbclient writes in turn, and Stop verifies. Zero means one.
+	Files int
 }
 
 // Set has one client for each protocol.
@@ -45,6 +50,7 @@ type Set struct {
 
 	config     Config
 	disk       *Disk
+	uploads    *smbWriter
 	stop, kill context.CancelFunc
 	running    errgroup.Group
 }
@@ -54,15 +60,16 @@ func Start(ctx context.Context, config Config) (*Set, error) {
 	ctx, kill := context.WithCancel(ctx)
 	until, stop := context.WithCancel(ctx)
 	s, address := &Set{config: config, stop: stop, kill: kill}, config.FirstAddress
+	shareType := cmp.Or(config.ShareType, cairn.MirroredShareType)
 	for _, kind := range []struct {
 		name, noun, shareType string
 		protocol              cairn.Protocol
 		size                  int64
 		connect               func(context.Context, *cairnv1.Share, netip.Addr) (step, error)
 	}{
-		{"qemu-io", "volume", cairn.MirroredType, cairn.ProtocolNBD, volumeSize, s.connectNBD},
-		{"smbclient", "share", cairn.MirroredShareType, cairn.ProtocolSMB, cairn.MinVolumeShareSize, s.connectSMB},
-		{"libnfs", "share", cairn.MirroredShareType, cairn.ProtocolNFS, cairn.MinVolumeShareSize, s.connectNFS},
+		{"qemu-io", "volume", cmp.Or(config.VolumeType, cairn.MirroredType), cairn.ProtocolNBD, volumeSize, s.connectNBD},
+		{"smbclient", "share", shareType, cairn.ProtocolSMB, cairn.MinVolumeShareSize, s.connectSMB},
+		{"libnfs", "share", shareType, cairn.ProtocolNFS, cairn.MinVolumeShareSize, s.connectNFS},
 	} {
 		var share cairnv1.Share
 		var do step
@@ -105,7 +112,8 @@ func (s *Set) connectSMB(ctx context.Context, share *cairnv1.Share, address neti
 	if err := s.runCLI(ctx, &allowed, "access", "allow", share.GetId(), "user", "uploader", "rw"); err != nil {
 		return nil, err
 	}
-	return newSMBWriter(address.String(), share.GetName(), allowed.GetPassword(), s.config.Dir)
+	s.uploads = newSMBWriter(address.String(), share.GetName(), allowed.GetPassword(), s.config.Dir, max(1, s.config.Files))
+	return s.uploads.upload, nil
 }
 
 func (s *Set) connectNFS(ctx context.Context, share *cairnv1.Share, _ netip.Addr) (step, error) {
@@ -141,7 +149,7 @@ func (s *Set) Measure(ctx context.Context, event func()) (pauses []Pause, _ erro
 	return pauses, err
 }
 
-// Stop lets each client finish its operation, and verifies what QEMU has written.
+// Stop lets each client finish its operation, and verifies what QEMU and smbclient have written.
 func (s *Set) Stop(ctx context.Context) error {
 	defer s.kill()
 	defer context.AfterFunc(ctx, s.kill)()
@@ -150,5 +158,6 @@ func (s *Set) Stop(ctx context.Context) error {
 		return err
 	}
 	written, _ := s.Clients[0].progress()
-	return s.disk.VerifyBlocks(written)
+	uploaded, _ := s.Clients[1].progress()
+	return errors.Join(s.disk.VerifyBlocks(written), s.uploads.verify(ctx, uploaded))
 }

@@ -42,12 +42,57 @@ func withRestarts(use func(*program) error, name string, args ...string) step {
 	}
 }
 
-// newSMBWriter uploads a file again and again. Its timeout is so long that only the server can end a wait.
-func newSMBWriter(host, share string, login *cairnv1.NewPassword, dir string) (step, error) {
-	file := filepath.Join(dir, "upload")
-	put := func(p *program) error { return p.run(fmt.Sprintf("put %q file", file), "average", "NT_STATUS") }
-	write := withRestarts(put, "stdbuf", "-oL", "smbclient", "//"+host+"/"+share, "--timeout=600", "-U", login.GetWho()+"%"+login.GetPassword())
-	return write, os.WriteFile(file, make([]byte, 20000), 0o600)
+// smbWriter uploads numbered contents to its files in turn.
+type smbWriter struct {
+	args  []string // of stdbuf
+	local string   // the source of an upload, or the target of a download
+	files int
+	next  int // the number of the upload in progress
+	put   step
+}
+
+// newSMBWriter returns a writer whose timeout is so long that only the server can end a wait.
+func newSMBWriter(host, share string, login *cairnv1.NewPassword, dir string, files int) *smbWriter {
+	w := &smbWriter{
+		args:  []string{"-oL", "smbclient", "//" + host + "/" + share, "--timeout=600", "-U", login.GetWho() + "%" + login.GetPassword()},
+		local: filepath.Join(dir, "upload"), files: files,
+	}
+	w.put = withRestarts(func(p *program) error {
+		return p.run(fmt.Sprintf("put %q file-%d", w.local, w.next%files), "average", "NT_STATUS")
+	}, "stdbuf", w.args...)
+	return w
+}
+
+func uploadContent(i int) []byte { return bytes.Repeat(fmt.Appendf(nil, "%09d\n", i), 2000) }
+
+func (w *smbWriter) upload(ctx context.Context, i int) error {
+	w.next = i
+	if err := os.WriteFile(w.local, uploadContent(i), 0o600); err != nil {
+		return err
+	}
+	return w.put(ctx, i)
+}
+
+// verify checks that each file has its last upload.
+func (w *smbWriter) verify(ctx context.Context, uploaded int) error {
+	p, err := startProgram(ctx, "stdbuf", w.args...)
+	if err != nil {
+		return err
+	}
+	defer p.kill()
+	for i := max(0, uploaded-w.files); i < uploaded; i++ {
+		if err := p.run(fmt.Sprintf("get file-%d %q", i%w.files, w.local), "average", "NT_STATUS"); err != nil {
+			return fmt.Errorf("smbclient: %w", err)
+		}
+		got, err := os.ReadFile(w.local)
+		if err != nil {
+			return err
+		}
+		if !bytes.Equal(got, uploadContent(i)) {
+			return fmt.Errorf("smbclient: upload %d: its file has %d other bytes, which start with %.10q", i, len(got), got)
+		}
+	}
+	return nil
 }
 
 // newNFSReader reads a sparse file of a terabyte with libnfs.
