@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
 
 all: build
 
@@ -82,7 +82,7 @@ test: ## run the unit tests; UNIT selects packages
 
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
-	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
+	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
 	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' test-kubernetes bench-check lab-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
@@ -207,6 +207,17 @@ lasting-real: build ## start each fault that never ends on the primary of real s
 	for run in $(LASTING); do set -- $$run; i=$$((i % $${shard#*/} + 1)); [ $$i = $${shard%/*} ] || continue; \
 	  bin/cairn chaos run --lasting --seed 1 --targets primary --faults "$$1" --protocols "webdav,$${2:-nbd-sync}" --nodes "$${3:-4}" --report "$$report/$$1$${2:+-$$2}" || status=1; \
 	done; exit $$status
+
+CASES ?= .
+two-servers: ## fail each part of a site with a witness, and each pair of parts, in virtual time; CASES='cable/^n1' for a part
+	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 60m -run '^TestTwoServers$$/$(CASES)' ./chaos/virtual
+
+# The sites mostly wait, for example until a repaired link is trusted again.
+two-servers-real: build ## do the same on real servers with busy clients (root); CASES='^lan_n1_' for a part
+	CAIRN_LASTING=all $(GOTEST) -v -count=1 -parallel $$(($$(nproc) * 3)) -timeout 120m -run '^TestTwoServersFaults$$/$(CASES)' ./systemtest
+
+two-servers-pauses: build ## print how long the clients of such a site pause (root)
+	$(GOTEST) -v -count=1 -parallel 3 -run '^TestTwoServersPauses$$' ./systemtest
 
 bugs: ## check that the planted bugs apply and that tests find a sample of them, or BUGS=all
 	CAIRN_BUGS=$(BUGS) $(GOTEST) -v -count=1 -timeout 120m ./chaos/bugs

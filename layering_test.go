@@ -121,6 +121,7 @@ var layers = map[string][]string{
 	"internal/tlsbatch":                           {},
 	"actors/shareserver":                          {"", "fsm", "actors", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
 	"internal/testkit/busyclient":                 {"", "chaos/local", "drivers/tool", "internal/testkit/nfsclient", "rpc/pb"},
+	"internal/testkit/sitefault":                  {},
 	"internal/testkit/networktest":                {"", "fsm"},
 	"internal/fileserver/nodedomain":              {"", "drivers", "internal/fileserver/directory", "internal/fileserver/sandbox", "internal/seal"},
 	"internal/fileserver/volumefs":                {"", "drivers", "internal/block", "internal/xfs"},
