@@ -2,65 +2,6 @@
 # Part of the package test: follows the tutorial on three machines, and switches the first one off.
 # Then it destroys all three, and follows the page about a total loss on new ones.
 
-# plan PAGE LIMIT writes $work/plan, each line of which is a machine and a command. A code block without
-# machines belongs to none, and so fails.
-plan() {
-  awk '/^<!-- (tutorial|total-loss):/ { n = split($0, word) - 1 }
-    /^```/ { code = !code; if (!code) n = 0; else if (!n) print "nowhere", $0; next }
-    code { for (i = 3; i <= n; i++) print word[i], $0 }' "$1" >"$work/plan"
-  commands=$(wc -l <"$work/plan")
-  ((commands <= $2)) || die "$1 has $commands commands; the limit is $2"
-  ! grep -E '^nowhere|[;&|<>`]|\$\(|restart|reload' "$work/plan" || die "each line of $1 must be one command on named machines, without an edit or a restart"
-}
-
-# stores PREFIX boots three empty machines.
-stores() {
-  local n name
-  for n in 1 2 3; do
-    name=$1store$n
-    disk "$name-disk" 8G ext4 # The health of a pool must not depend on how full this host is.
-    storage_machine "$name" office "192.168.10.$n/24" --bind "$work/backup:/mnt/backup" --bind "$work/$name-disk:/srv"
-    # The machines have no network, so Debian's packages are installed already. Installing Samba
-    # starts it.
-    on "$name" <<<'systemctl unmask smbd nmbd; systemctl enable --now smbd'
-    echo 'APT::Get::Assume-Yes "true";' >"$work/$name/etc/apt/apt.conf.d/yes" # answers its prompt
-    echo '192.168.10.254 mail.example.com' >>"$work/$name/etc/hosts"
-    install -D -m 644 "$work/mail.pem" "$work/$name/etc/ssl/certs/mail.pem"
-  done
-}
-
-# at_terminal NAME COMMAND ANSWER... runs a command that asks questions.
-at_terminal() { on "$1" <<<"printf '%s\n' ${*:3} | timeout 300 script --quiet --return --command '$2' /dev/null"; }
-
-# follow PREFIX runs the plan, and notes the secrets that a reader would.
-follow() {
-  local name command tokens=()
-  while read -r name command; do
-    name=$1$name
-    echo "$name: $command"
-    if [[ $command == *TOKEN* ]]; then
-      command=${command/TOKEN/${tokens[0]}}
-      tokens=("${tokens[@]:1}")
-    fi
-    case $command in
-      *'cluster rebuild'*) at_terminal "$name" "$command" "$repository_password" "$passphrase" y ;;
-      *'cairn status') eventually "$name" "$command >status || true; cat status; grep -q 'valid again' status; ! grep -qE '^(share|volume)/' status" ;;
-      *confirm-restore)
-        [[ -z $(find "$work/backup" -newer "$work/lost") ]] || die "the repository has changed before the confirmation"
-        at_terminal "$name" "$command" y
-        ;;
-      *) on "$name" <<<"$command" ;;
-    esac
-    case $command in
-      *'token create'*) tokens+=("$(grep '^ey' "$output")") ;;
-      *'user add'*) login=$(sed -n 's/^password: //p' "$output") ;;
-      *'access allow'*) grep -oE '\b[A-Z2-7]{20,}\b' "$output" | sed -n 1p >"$work/store3/root/password" ;;
-      *'repository add'*) repository_password=$(grep -oE '\b[0-9a-f]{40}\b' "$output") ;;
-      *'cluster backup-schedule'*) passphrase=$(grep -oE 'state-[0-9a-f]+' "$output") ;;
-    esac
-  done <"$work/plan"
-}
-
 log_in() {
   curl --silent --show-error --fail --insecure --noproxy '*' --output /dev/null \
     --data "{\"user\": \"ann\", \"password\": \"$login\"}" https://192.168.10.1:7452/console/session || die "Ann cannot log in"
@@ -68,16 +9,12 @@ log_in() {
 
 plan docs/tutorial.md 22
 step "three machines and a mail server for the $commands commands of the tutorial"
-/usr/bin/python3 -c 'import aiosmtpd' || die "the mail server is missing; install the package python3-aiosmtpd"
-ip link add office address 02:00:00:00:00:fe up type bridge
-ip address add 192.168.10.254/24 dev office
-openssl req -x509 -newkey ed25519 -nodes -subj /CN=mail -addext subjectAltName=DNS:mail.example.com -keyout "$work/mail.key" -out "$work/mail.pem" 2>/dev/null
-/usr/bin/python3 -u -m aiosmtpd -n -l 192.168.10.254:587 --tlscert "$work/mail.pem" --tlskey "$work/mail.key" >"$work/mails" &
-mkdir "$work/backup"
-stores ''
+office
+stores '' 3
 
 step "the tutorial"
 follow ''
+cp "$work/password" "$work/store3/root"
 
 step "what the tutorial promises"
 on store3 <<'END'
@@ -120,7 +57,7 @@ cairn export --project team >before.yaml
 END
 power_off store2
 power_off store3
-stores new-
+stores new- 3
 touch "$work/lost"
 ip neighbour flush dev office
 cp "$work"/store3/root/{data,password,lib.sh,before.yaml} "$work/new-store1/root" # what the clients know
@@ -143,4 +80,7 @@ cairn backup create docs --to offsite --project team
 cairn alert test ops
 END
 log_in
-for n in 1 2 3; do on "new-store$n" <<<'systemctl stop cairn'; done
+for n in 1 2 3; do
+  on "new-store$n" <<<'systemctl stop cairn'
+  power_off "new-store$n" # Another part may need its address.
+done

@@ -126,7 +126,8 @@ func debSuite(release string) suite {
 		own:   []string{"deploy/packages", "docs/operations/install.md"},
 		uses: []string{
 			server, "LICENSE", "cmd/cairn-demo", "deploy/monitoring",
-			"docs/tutorial.md", "docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
+			"docs/tutorial.md", "docs/two-servers.md",
+			"docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
 		},
 	}
 }
