@@ -111,7 +111,8 @@ func newWatch(index int, text string) (*watch, error) {
 		return nil, err
 	}
 	w := &watch{index: index, method: method, request: request, responseType: output, fields: page.Fields, sent: make(map[string]uint64)}
-	if fields := output.Descriptor().Fields(); fields.ByName("next_page_token") != nil {
+	// The response of GetHealth has pages too, but only on request, and it is not a list.
+	if fields := output.Descriptor().Fields(); fields.ByName("next_page_token") != nil && fields.ByNumber(1).IsList() {
 		w.rows, w.key = fields.ByNumber(1), page.Key
 		if len(w.key) == 0 {
 			w.key = []string{"id"}
