@@ -93,7 +93,7 @@ END
 tail -n 1 "$output"
 
 step "the units"
-on n1 <<<'systemd-analyze verify --man=no cairn.service cairn-backup.service cairn-backup.timer'
+on n1 <<<'systemd-analyze verify --man=no cairn.service cairn-witness.service cairn-backup.service cairn-backup.timer'
 
 step "upgrade"
 on n2 <<<'cd /tmp; dpkg-deb -R ~/cairn_*.deb new; sed -i "s/^Version: .*/&.1/" new/DEBIAN/control; rm ~/cairn_*.deb; dpkg-deb -Zgzip -z1 -b new ~/cairn_new.deb; rm -r new'
