@@ -119,6 +119,8 @@ func (s *busySite) reachableServers() (all []*local.Server) {
 	return all
 }
 
+var errNoLeader = errors.New("reaches no leader")
+
 // awaitGoals waits until health is right, and each client is served that must be.
 func (s *busySite) awaitGoals() {
 	s.t.Helper()
@@ -126,8 +128,12 @@ func (s *busySite) awaitGoals() {
 	s.waitUntil(3*time.Minute, fmt.Sprint("the goals without ", s.parts.Failed), func(ctx context.Context) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, 2*attemptTimeout)
 		defer cancel()
+		// If both servers reach only the witness, one of them cannot reach the leader.
+		mayLackLeader := !s.parts.AreServersConnected() && s.parts.HasMajority("n1") && s.parts.HasMajority("n2")
 		for _, server := range s.reachableServers() {
-			if err := s.checkServer(ctx, server); err != nil {
+			if err := s.checkServer(ctx, server); errors.Is(err, errNoLeader) && mayLackLeader {
+				mayLackLeader = false
+			} else if err != nil {
 				return false, fmt.Errorf("%s: %w", server.Name, err)
 			}
 		}
@@ -149,6 +155,9 @@ func (s *busySite) checkServer(ctx context.Context, server *local.Server) error 
 	}
 	if !s.parts.HasMajority(server.Name) {
 		return nil
+	}
+	if slices.ContainsFunc(health.GetConditions(), func(c *cairnv1.Condition) bool { return c.GetReason() == string(cairn.ReasonNoLeader) }) {
+		return errNoLeader
 	}
 	for _, client := range s.busy.Clients {
 		response, err := api.Shares().GetShare(ctx, &cairnv1.GetShareRequest{Share: client.Share})
