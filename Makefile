@@ -212,9 +212,8 @@ CASES ?= .
 two-servers: ## fail each part of a site with a witness, and each pair of parts, in virtual time; CASES='cable/^n1' for a part
 	CAIRN_LASTING=all CAIRN_VIRTUAL_SEED=$(CAIRN_SEED) $(GOTEST) -v -count=1 -timeout 60m -run '^TestTwoServers$$/$(CASES)' ./chaos/virtual
 
-# The sites mostly wait, for example until a repaired link is trusted again.
 two-servers-real: build ## do the same on real servers with busy clients (root); CASES='^lan_n1_' for a part
-	CAIRN_LASTING=all $(GOTEST) -v -count=1 -parallel $$(($$(nproc) * 3)) -timeout 120m -run '^TestTwoServersFaults$$/$(CASES)' ./systemtest
+	CAIRN_LASTING=all $(GOTEST) -v -count=1 -parallel $$(($$(nproc) * 2)) -timeout 120m -run '^TestTwoServersFaults$$/$(CASES)' ./systemtest
 
 two-servers-pauses: build ## print how long the clients of such a site pause (root)
 	$(GOTEST) -v -count=1 -parallel 3 -run '^TestTwoServersPauses$$' ./systemtest

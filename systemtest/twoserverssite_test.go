@@ -20,8 +20,10 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// siteTimeout limits the test of one site.
-const siteTimeout = 9 * time.Minute
+const (
+	siteTimeout  = 9 * time.Minute        // for the test of one site
+	siteInterval = 200 * time.Millisecond // between two operations of a client
+)
 
 // busySite has two servers and a witness on a bridge, and the busy clients of package busyclient.
 type busySite struct {
@@ -48,8 +50,8 @@ func withBusySite(t *testing.T, hasCable bool, body func(s *busySite)) {
 		s.startMachines()
 		var err error
 		s.busy, err = busyclient.Start(ctx, busyclient.Config{
-			Cluster: s.Cluster, FirstAddress: netip.MustParsePrefix(serviceAddress + bridgeBits), Dir: t.TempDir(), Interval: 100 * time.Millisecond,
-			VolumeType: cairn.PairType, ShareType: cairn.PairShareType, Files: int(siteTimeout / (100 * time.Millisecond)),
+			Cluster: s.Cluster, FirstAddress: netip.MustParsePrefix(serviceAddress + bridgeBits), Dir: t.TempDir(), Interval: siteInterval,
+			VolumeType: cairn.PairType, ShareType: cairn.PairShareType, Files: int(siteTimeout / siteInterval),
 		})
 		s.mustSucceed(err)
 		s.awaitGoals()

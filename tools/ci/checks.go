@@ -91,7 +91,7 @@ func suites(t *tree) []suite {
 		{check: check{name: "lasting-pairs", args: []string{"lasting-pairs"}}, shards: 10, own: []string{"chaos/virtual", "internal/policy"}},
 		{check: check{name: "lasting-real", args: []string{"lasting-real"}, retry: retryAll, isScript: true}, shards: 7, own: []string{"chaos/fault", "chaos/internal/lasting"}, uses: binary},
 		{check: check{name: "two-servers", args: []string{"two-servers"}}, shards: 4, own: []string{"chaos/virtual", "internal/testkit/sitefault"}},
-		{check: check{name: "two-servers-real", args: []string{"two-servers-real"}, retry: retryAll}, shards: 8, uses: system, own: []string{
+		{check: check{name: "two-servers-real", args: []string{"two-servers-real"}, retry: retryAll}, shards: 12, uses: system, own: []string{
 			"internal/testkit/sitefault", "systemtest/twoservers_test.go", "systemtest/twoserverssite_test.go",
 		}},
 		{check: check{name: "bugs", args: []string{"bugs", "BUGS=all"}}, shards: 6, own: []string{"chaos/bugs"}, uses: []string{"."}},
