@@ -59,7 +59,7 @@ has_booted() {
   nsenter -a -t "$child" systemctl --quiet is-active multi-user.target
 }
 
-# machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root. The machine new-NAME replaces
+# machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root. The machine PREFIX-NAME replaces
 # NAME, and has its host name.
 machine() {
   local name=$1 root=$work/$1 release=${releases[-1]} parent groups=()
@@ -67,7 +67,7 @@ machine() {
   mkdir "$root"
   tar -C "$root" -xf "$(store "$release")/$2.tar"
   : >"$root/etc/machine-id"
-  echo "${name#new-}" >"$root/etc/hostname"
+  echo "${name##*-}" >"$root/etc/hostname"
   cp "$deb" "$root/root"
   # In a shared cgroup, each systemd would treat the other machines' units as its own.
   # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.

@@ -29,7 +29,7 @@ cat >lib.sh <<'LIB'
 smb() { smbclient //192.168.10.100/docs -U "ann%$(cat password)" "$@"; }
 is_mirrored() { [[ $(cairn replica list "$1" | grep -cw in_sync) == 1 ]]; }
 is_on_store1() { cairn replica list "$1" | grep -w active | grep -w store1; }
-received() { cat /sys/class/net/cable/statistics/rx_bytes; }
+received() { awk '$1 == "cable:" { print $2 }' /proc/net/dev; }
 write_at() { timeout 120 dd if=data of="$(cat device)" bs=4M seek="$1" oflag=direct conv=fsync; }
 LIB
 END
