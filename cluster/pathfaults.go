@@ -30,6 +30,7 @@ func (j *networkJudge) judgePaths(ctx context.Context, graph reach.Graph, faults
 	}
 	first := graph.WithBroken(broken)
 	onFirst := first.Blame()
+	isAnyBlamed := slices.ContainsFunc(slices.Collect(maps.Values(onFirst)), func(f cairn.NetworkFault) bool { return f.IsBlamed })
 	for node := range view.Nodes() {
 		old, now := node.Paths, n.config.Clock()
 		verdict := &fsm.SetPathFaults{Node: node.ID, Faults: paths[node.ID], IsCutOff: onFirst[node.ID].IsBlamed && !faults[node.ID].IsBlamed}
@@ -39,8 +40,10 @@ func (j *networkJudge) judgePaths(ctx context.Context, graph reach.Graph, faults
 			return !slices.Contains(old.Faults, f) && !slices.Contains(old.Faults, cairn.PathFault{Peer: f.Peer, IsSecond: f.IsSecond, IsBroken: true})
 		})
 		isBetter := !isWorse && (verdict.IsCutOff != old.IsCutOff || !slices.Equal(verdict.Faults, old.Faults))
-		hasWorsened := j.pathVerdicts.hasLasted(verdictChange{node.ID, true}, isWorse, now, ttl/4)
-		if hasImproved := j.pathVerdicts.hasLasted(verdictChange{node.ID, false}, isBetter, now, 5*ttl); !hasWorsened && !hasImproved {
+		// A repaired node does not wait while another has lost the network, whose roles may need it.
+		isNeeded := isAnyBlamed && old.IsCutOff && !onFirst[node.ID].IsBlamed && !verdict.IsCutOff
+		isDue := j.pathVerdicts.hasLasted(verdictChange{node.ID, true}, isWorse || isNeeded, now, ttl/4)
+		if hasImproved := j.pathVerdicts.hasLasted(verdictChange{node.ID, false}, isBetter, now, 5*ttl); !isDue && !hasImproved {
 			continue
 		}
 		attempt, cancel := context.WithTimeout(ctx, ttl/2)

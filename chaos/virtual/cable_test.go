@@ -230,6 +230,20 @@ func TestSecondNetworkSurvivesChanges(t *testing.T) {
 		w.network.changeConnectivity(func() { clear(w.network.blocked) })
 		w.waitFor("the repair is noticed", scale*time.Minute, func() bool { return !w.view().Node(w.machines[1].process.self).Paths.IsCutOff })
 	})
+	withCabledPair(t, "the ports fail one after the other", func(w cabledPair) {
+		isCutOff := func(i int) bool { return w.view().Node(w.machines[i].process.self).Paths.IsCutOff }
+		w.network.changeConnectivity(func() { cutLinks("n2", "n1", "n3")(w.network) })
+		time.Sleep(scale * 15 * time.Second)
+		w.network.changeConnectivity(func() { clear(w.network.blocked) })
+		time.Sleep(scale * 2 * time.Second)
+		if !isCutOff(1) {
+			w.failWithTrace("n2 is trusted again before its port has been steady")
+		}
+		w.network.changeConnectivity(func() { cutLinks("n1", "n2", "n3")(w.network) })
+		w.waitFor("n1 is cut off", scale*time.Minute, func() bool { return isCutOff(0) })
+		w.waitFor("n2 is trusted again", scale*time.Second, func() bool { return !isCutOff(1) })
+		w.waitFor("n2 serves the volume", scale*5*time.Second, func() bool { return w.view().Share(volumeID).Active == "volume-n2" && w.tryWriteAndRead() })
+	})
 	withCabledPair(t, "removal", func(w cabledPair) {
 		w.mustApply(&fsm.SetSecondNetwork{})
 		if pause := w.keepWriting(5*time.Second, 100*time.Millisecond); pause > 50*time.Millisecond {
