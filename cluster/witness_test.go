@@ -122,6 +122,36 @@ func TestNewWitnessReplacesTheFormer(t *testing.T) {
 	}
 }
 
+func TestWitnessVotesAfterTheThirdStorageNodeLeaves(t *testing.T) {
+	t.Parallel()
+	for name, offset := range map[string]int{"the leader": 0, "a follower": 1} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			c := clustertest.Start(t, 3)
+			witness := c.AddWitness("w").Identity().Node
+			c.Settle()
+			votes := func(s cluster.Status) bool {
+				return slices.ContainsFunc(s.Members, func(m cluster.Member) bool { return m.Votes && m.Node.ID == witness })
+			}
+			leader := c.Leader()
+			if s := leader.Status(); votes(s) || s.MissingVoters() != 0 {
+				t.Fatalf("with three storage nodes, the status is %+v", s)
+			}
+			leaving, staying := c.Nodes[(c.Index(leader)+offset)%3].Identity().Node, c.Nodes[(c.Index(leader)+2)%3]
+			if result, err := leader.RemoveMember(t.Context(), clustertest.Meta(), leaving, false); err != nil || result.Err != nil {
+				t.Fatal(err, result.Err)
+			}
+			c.WaitFor("the witness votes", func() bool {
+				s := staying.Status()
+				if len(s.Members) == 3 && !votes(s) && s.MissingVoters() != 1 {
+					t.Fatalf("the missing vote is not reported: %+v", s)
+				}
+				return votes(s)
+			})
+		})
+	}
+}
+
 func TestWitnessNeedsUpgradedNodes(t *testing.T) {
 	t.Parallel()
 	c := clustertest.Start(t, 1)
