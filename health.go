@@ -30,6 +30,8 @@ type Condition struct {
 	Since    int64 // Start of the condition in Unix nanoseconds, or 0 if unknown.
 	// LastSuccess is when the failing background loop last ran without an error, or 0 if unknown.
 	LastSuccess int64
+	// IsStandbyIntact is true if the standby in question is in sync, and only its node cannot serve.
+	IsStandbyIntact bool
 }
 
 // HealthOf returns the worst health level among the conditions.

@@ -153,7 +153,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 				usable[r.Node] = true
 				continue
 			}
-			c.Message, c.Since = standby+" could not be served: "+cause, since
+			c.Message, c.Since, c.IsStandbyIntact = standby+" could not be served: "+cause, since, true
 		case r.DisplayState() == cairn.ReplicaInSync:
 			continue
 		case move.Running() && move.To == r.ID && !move.Lost:

@@ -246,6 +246,9 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonStandbyOutOfSync:
 		return "wait for the transfer, unless the column ERROR shows why it cannot proceed: cairn replica list " + target + " -o wide"
 	case cairn.ReasonStandbyFault:
+		if c.IsStandbyIntact {
+			return "fix the cause on the standby's node; the standby is in sync, so keep it: cairn why " + target
+		}
 		return "repair the standby's pool or follow its error; unless it has diverged data, you can replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
 	case cairn.LoopPermissions.Reason():
 		return "wait for the conversion, or fix its error; for files that stay open, select 'Replace all child object permission entries' on their folder in Windows; the node checks again by itself"

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -73,6 +74,38 @@ func TestHealthReportsVisibleConditions(t *testing.T) {
 			}
 			if !slices.Equal(got, test.want) {
 				t.Errorf("got %q, want %q", got, test.want)
+			}
+		})
+	}
+}
+
+func TestAdviceRetainsAnIntactStandby(t *testing.T) {
+	for name, test := range map[string]struct {
+		arrange    func(*marginFixture)
+		mayReplace bool
+	}{
+		"its node has lost the first network": {arrange: func(f *marginFixture) {
+			f.mustApply(&fsm.SetSecondNetwork{Subnet: "10.9.0.0/24"})
+			f.mustApply(&fsm.SetPathFaults{Node: f.nodeByName("n2").id, IsCutOff: true})
+		}},
+		"its pool has failed": {arrange: func(f *marginFixture) { f.applyFault([]string{"fail-pool", "n2"}) }, mayReplace: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			f := &marginFixture{testCluster: newTestCluster(t, 2)}
+			f.serveVolumes("dir", "dir")
+			f.at, f.api = time.Now(), f.adminClient()
+			f.request([]string{"create", "pair"}, nil)
+			f.reconcileReplicas()
+			f.applyFault([]string{"mirrors", "n2"})
+			test.arrange(f)
+			response, err := f.api.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{})
+			if err != nil {
+				t.Fatal(err)
+			}
+			all := response.GetConditions()
+			i := slices.IndexFunc(all, func(c *pb.Condition) bool { return c.GetReason() == string(cairn.ReasonStandbyFault) })
+			if i < 0 || strings.Contains(all[i].GetNextStep(), "replica remove") != test.mayReplace {
+				t.Errorf("got %v; want a standby_fault that advises a removal: %v", all, test.mayReplace)
 			}
 		})
 	}
