@@ -220,6 +220,10 @@ func (v *View) secondNetworkConditions() (all []cairn.Condition) {
 				continue
 			}
 			add(a.Paths.Since, describePathFault(a, b, f))
+			if c := &all[len(all)-1]; f.IsBroken && !f.IsSecond && !v.hasThirdNodeUp(a, b) {
+				c.Health = cairn.HealthAtRisk
+				c.Message += "; without a third node, the cluster cannot tell whose port has failed; if clients do not reach one of the two, drain that node"
+			}
 		}
 	}
 	for range v.SecondLinks() {
@@ -227,6 +231,15 @@ func (v *View) secondNetworkConditions() (all []cairn.Condition) {
 	}
 	add(0, fmt.Sprintf("the second network %s connects no two nodes; give their interfaces addresses in it, or remove it", subnet))
 	return all
+}
+
+func (v *View) hasThirdNodeUp(a, b *cairn.Node) bool {
+	for node := range v.Nodes() {
+		if node.ID != a.ID && node.ID != b.ID && node.State == cairn.NodeUp {
+			return true
+		}
+	}
+	return false
 }
 
 func describePathFault(a, b *cairn.Node, f cairn.PathFault) string {

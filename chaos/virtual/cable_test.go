@@ -244,6 +244,15 @@ func TestSecondNetworkSurvivesChanges(t *testing.T) {
 		w.waitFor("n2 is trusted again", scale*time.Second, func() bool { return !isCutOff(1) })
 		w.waitFor("n2 serves the volume", scale*5*time.Second, func() bool { return w.view().Share(volumeID).Active == "volume-n2" && w.tryWriteAndRead() })
 	})
+	withCabledPair(t, "a port fails without the third node", func(w cabledPair) {
+		w.network.changeConnectivity(func() { cutLinks("n3", "n1", "n2")(w.network) })
+		time.Sleep(scale * 15 * time.Second)
+		w.network.changeConnectivity(func() { cutLinks("n1", "n2")(w.network) })
+		time.Sleep(scale * 15 * time.Second)
+		w.expectConditions("if clients do not reach one of the two, drain that node")
+		w.mustApply(&fsm.DrainNode{Node: w.machines[0].process.self, Draining: true})
+		w.waitFor("n2 serves the volume", scale*15*time.Second, func() bool { return w.view().Share(volumeID).Active == "volume-n2" && w.tryWriteAndRead() })
+	})
 	withCabledPair(t, "removal", func(w cabledPair) {
 		w.mustApply(&fsm.SetSecondNetwork{})
 		if pause := w.keepWriting(5*time.Second, 100*time.Millisecond); pause > 50*time.Millisecond {
