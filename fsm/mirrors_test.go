@@ -51,6 +51,17 @@ failover s-x:`+target+":forced")
 	}
 }
 
+func TestRejectedPromotionSaysWhatForceLoses(t *testing.T) {
+	for target, want := range map[string]string{"r-db-2": "loses no flushed write", "r-db-3": "loses the acknowledged writes"} {
+		t.Run(target, func(t *testing.T) {
+			_, err := runMirroredScript(t, "mirrors r-db members=r-db-2; node-state n1 down; promote s-db "+target)
+			if err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want an error with %q", err, want)
+			}
+		})
+	}
+}
+
 // TestEligiblePrimaryEjectsMembers checks that a primary which was not a member starts alone,
 // because it does not know how it differs from the members.
 func TestEligiblePrimaryEjectsMembers(t *testing.T) {

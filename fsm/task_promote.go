@@ -81,8 +81,12 @@ func (c *PromoteShare) start(tx *Tx) error {
 	case to.IsAsync:
 		return wrapf(cairn.ErrPrecondition, "%s: is an asynchronous standby, which lacks the newest writes; only a forced promotion can make it active", to.Ref())
 	case tx.Node(from.Node).State != cairn.NodeUp && tx.MirrorSet(share.ID) != nil:
-		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, which loses no write if the mirror is in sync",
-			share.Ref(), tx.Node(from.Node).Name), share.Ref())
+		loss := "loses the acknowledged writes that this mirror has missed"
+		if tx.MirrorSet(share.ID).CanTakeOver(to.ID) {
+			loss = "loses no flushed write"
+		}
+		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, which %s",
+			share.Ref(), tx.Node(from.Node).Name, loss), share.Ref())
 	case tx.Node(from.Node).State != cairn.NodeUp:
 		return cairn.CauseNeedsForce.Wrap(wrapf(cairn.ErrPrecondition, "%s: node %s with the active replica is down; wait for it, or force the promotion, and the new one lacks what was written since the last sync",
 			share.Ref(), tx.Node(from.Node).Name), share.Ref())
