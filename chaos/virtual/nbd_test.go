@@ -54,7 +54,9 @@ func (e nbdExporter) close(ctx context.Context) error {
 func (p *process) servesVolume() bool {
 	specs, err := p.nbd.Exporter.Exports(p.ctx)
 	p.must(err)
-	return slices.ContainsFunc(specs, func(s drivers.ExportSpec) bool { return s.Share == volumeID && p.guard.Check(s.ID.Replica, s.Epoch) == nil })
+	return slices.ContainsFunc(specs, func(s drivers.ExportSpec) bool {
+		return s.Share == volumeID && p.guard.Check(s.ID.Replica, s.Epoch) == nil
+	})
 }
 
 // nbdConn is a host's connection to one process. It bypasses the simulated network, so it also
