@@ -32,6 +32,8 @@ type Condition struct {
 	LastSuccess int64
 	// IsStandbyIntact is true if the standby in question is in sync, and only its node cannot serve.
 	IsStandbyIntact bool
+	// IsWitness is true if the node that is down is the witness.
+	IsWitness bool
 }
 
 // HealthOf returns the worst health level among the conditions.

@@ -239,7 +239,7 @@ func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 }
 
 func nodeDownCondition(n *cairn.Node) cairn.Condition {
-	return cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt}
+	return cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt, IsWitness: n.IsWitness}
 }
 
 // appendLoopFailureConditions appends a condition for each failing background loop of the resource.

@@ -181,11 +181,14 @@ func remediationAdvice(c cairn.Condition) string {
 		if c.Project != "" {
 			return "start the node, or check whether a standby can take over: cairn why " + target
 		}
+		if c.IsWitness {
+			return "start the witness, or check its network and log; if the machine is lost, join another witness, which replaces it: cairn node join --help"
+		}
 		return "start the node's server, or check its network and log; if the machine is lost: cairn node remove --help"
 	case cairn.ReasonNodeUnreachable:
 		return "check the node's firewall, cable, switch port and MTU; it returns by itself after the repair"
 	case cairn.ReasonLinkBroken:
-		return "check the firewalls, routes and MTU between these nodes, in both directions; for their addresses: cairn node list"
+		return "check the firewalls, routes and MTU between these nodes, in both directions; for their addresses: cairn node list; cairn cluster network show"
 	case cairn.ReasonPoolFault:
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolSlow:

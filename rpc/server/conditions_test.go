@@ -111,6 +111,21 @@ func TestAdviceRetainsAnIntactStandby(t *testing.T) {
 	}
 }
 
+func TestAdviceForNodesAndLinks(t *testing.T) {
+	for name, test := range map[string]struct {
+		condition cairn.Condition
+		want      string
+	}{
+		"storage node": {cairn.Condition{Reason: cairn.ReasonNodeDown}, "cairn node remove"},
+		"witness":      {cairn.Condition{Reason: cairn.ReasonNodeDown, IsWitness: true}, "join another witness"},
+		"path":         {cairn.Condition{Reason: cairn.ReasonLinkBroken}, "cairn cluster network show"},
+	} {
+		if got := NextStep(test.condition); !strings.Contains(got, test.want) {
+			t.Errorf("%s: got %q, want %q in it", name, got, test.want)
+		}
+	}
+}
+
 func TestHealthReportsMissingVoters(t *testing.T) {
 	s := newWhyFixture(t)
 	node := s.nodeByName("n1")
