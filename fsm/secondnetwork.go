@@ -222,7 +222,7 @@ func (v *View) secondNetworkConditions() (all []cairn.Condition) {
 			add(a.Paths.Since, describePathFault(a, b, f))
 			if c := &all[len(all)-1]; f.IsBroken && !f.IsSecond && !v.hasThirdNodeUp(a, b) {
 				c.Health = cairn.HealthAtRisk
-				c.Message += "; without a third node, the cluster cannot tell whose port has failed; if clients do not reach one of the two, drain that node"
+				c.Message += "; clients may not reach one of the two, and without a third node the cluster cannot tell which; to move its roles, run cairn node drain for that node"
 			}
 		}
 	}
@@ -231,6 +231,12 @@ func (v *View) secondNetworkConditions() (all []cairn.Condition) {
 	}
 	add(0, fmt.Sprintf("the second network %s connects no two nodes; give their interfaces addresses in it, or remove it", subnet))
 	return all
+}
+
+// UndecidedPortFaults returns the conditions for a failed first network that no third node can
+// attribute to one of its two nodes. The leader may be the one that reaches nothing there.
+func (v *View) UndecidedPortFaults() []cairn.Condition {
+	return slices.DeleteFunc(v.secondNetworkConditions(), func(c cairn.Condition) bool { return c.Health != cairn.HealthAtRisk })
 }
 
 func (v *View) hasThirdNodeUp(a, b *cairn.Node) bool {

@@ -249,7 +249,10 @@ func TestSecondNetworkSurvivesChanges(t *testing.T) {
 		time.Sleep(scale * 15 * time.Second)
 		w.network.changeConnectivity(func() { cutLinks("n1", "n2")(w.network) })
 		time.Sleep(scale * 15 * time.Second)
-		w.expectConditions("if clients do not reach one of the two, drain that node")
+		w.expectConditions("cannot tell which; to move its roles, run cairn node drain")
+		if faults := w.view().UndecidedPortFaults(); len(faults) != 1 {
+			w.failWithTrace("the undecided faults are %v, want one", faults)
+		}
 		w.mustApply(&fsm.DrainNode{Node: w.machines[0].process.self, Draining: true})
 		w.waitFor("n2 serves the volume", scale*15*time.Second, func() bool { return w.view().Share(volumeID).Active == "volume-n2" && w.tryWriteAndRead() })
 	})

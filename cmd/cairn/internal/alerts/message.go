@@ -53,25 +53,41 @@ func (i Item) describeResource() string {
 
 func describeHealth(h cairn.Health) string { return strings.ReplaceAll(string(h), "_", " ") }
 
-// summarize returns the subject of a message that has a change.
+// summarize returns the subject of a message that has a change. A new problem follows the cluster's
+// level only if it is that severe.
 func (m *Message) summarize() string {
-	items, text := m.Started, describeHealth(m.Health)+": "
-	if len(items) == 0 {
+	level := describeHealth(m.Health)
+	if len(m.Started) == 0 {
 		if m.Health == cairn.HealthHealthy {
 			return "healthy again"
 		}
-		items, text = m.Ended, "still "+describeHealth(m.Health)+"; ended: "
+		return "still " + level + "; ended: " + summarizeItems(m.Ended, 0)
 	}
-	first, more := items[0], int64(-1)
-	if first.Project != "" || strings.HasPrefix(first.Resource, string(cairn.KindPool)) ||
-		strings.HasPrefix(first.Resource, string(cairn.KindRepository)) || first.Reason == cairn.ReasonUnconfirmed { // The others name themselves.
-		text += first.Resource + ": "
+	isSevere := func(i Item) bool { return i.Health.Severity() >= m.Health.Severity() }
+	at := slices.IndexFunc(m.Started, isSevere)
+	if old := slices.IndexFunc(m.Ongoing, isSevere); at < 0 && old >= 0 {
+		return level + ": " + m.Ongoing[old].summarize() + "; new: " + summarizeItems(m.Started, 0)
 	}
+	return level + ": " + summarizeItems(m.Started, max(at, 0))
+}
+
+// summarizeItems names one of the items, and counts the other problems.
+func summarizeItems(items []Item, named int) string {
+	text, more := items[named].summarize(), int64(-1)
 	for _, item := range items {
 		more += item.Count
 	}
-	if text += toLine(first.Message, maxSubject); more > 0 {
+	if more > 0 {
 		text += fmt.Sprintf(" (and %d more)", more)
+	}
+	return text
+}
+
+func (i Item) summarize() string {
+	text := toLine(i.Message, maxSubject)
+	if i.Project != "" || strings.HasPrefix(i.Resource, string(cairn.KindPool)) ||
+		strings.HasPrefix(i.Resource, string(cairn.KindRepository)) || i.Reason == cairn.ReasonUnconfirmed { // The others name themselves.
+		return i.Resource + ": " + text
 	}
 	return text
 }

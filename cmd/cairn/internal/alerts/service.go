@@ -36,6 +36,8 @@ type Observation struct {
 	IsVoter    bool
 	IsSpeaker  bool          // whether this node reports a missing leader for the nodes that it reaches
 	Health     func() Health // is only called if needed, and caches its result
+	// PortFaults are the conditions that may keep the leader from reaching a target.
+	PortFaults []cairn.Condition
 }
 
 // Health is the cluster's verdict with its causes.

@@ -21,6 +21,8 @@ const (
 	// ownFailureTime is how long after a failure a target is not notified of failing targets. The
 	// message would arrive when it is obsolete.
 	ownFailureTime = 2 * maxCheckRetry
+	// relayDelay is how long a follower leaves a port fault to the leader, beyond startDelay.
+	relayDelay = maxWait + 10*time.Second
 )
 
 // stream reports the problems of one ledger.
@@ -40,9 +42,11 @@ type worker struct {
 	service *Service
 	kind    cairn.AlertKind // empty for a webhook of the node's file
 	send    sendFunc
-	// shared is the leader's stream. own has the missing leader, or everything if kind is empty.
+	// shared is the leader's stream. own has what the leader cannot report, or everything if kind is empty.
 	shared, own stream
 	term        uint64 // the term in which shared was loaded
+	// unreportedSince is the time since which this follower knows of a port fault, and the target does not.
+	unreportedSince time.Time
 
 	err       error // of the last attempt
 	failedAt  time.Time
@@ -98,13 +102,37 @@ func (w *worker) runStreams(ctx context.Context, o *Observation) {
 		return
 	}
 	// A node that was merely disconnected has nothing to add to the messages of the leader.
-	if w.own.pending != nil && len(w.own.pending.Started) > 0 {
+	relayed := w.findFaultsToRelay(o)
+	if w.own.pending != nil && len(w.own.pending.Started) > 0 && len(relayed) == 0 {
 		w.own.pending = nil
 	}
-	w.runStream(ctx, &w.own, o, nil, true)
+	w.runStream(ctx, &w.own, o, relayed, true)
 	if o.LeaderTerm != 0 {
 		w.runStream(ctx, &w.shared, o, o.Health().Conditions, true)
 	}
+}
+
+// findFaultsToRelay returns the port faults that this node reports because the leader has not. Those
+// that it has reported remain until they end.
+func (w *worker) findFaultsToRelay(o *Observation) []cairn.Condition {
+	faults, _ := groupConditions(o.PortFaults, nil)
+	isUnreported := false
+	for k, p := range faults {
+		if w.own.reported[k].Count > 0 {
+			return o.PortFaults
+		}
+		list, err := w.shared.ledger.load()
+		isUnreported = isUnreported || err != nil || indexProblems(list)[k].Health.Severity() < p.Health.Severity()
+	}
+	switch {
+	case !isUnreported || o.LeaderTerm != 0:
+		w.unreportedSince = time.Time{}
+	case w.unreportedSince.IsZero():
+		w.unreportedSince = time.Now()
+	case time.Since(w.unreportedSince) >= relayDelay:
+		return o.PortFaults
+	}
+	return nil
 }
 
 func (w *worker) runStream(ctx context.Context, s *stream, o *Observation, conditions []cairn.Condition, maySend bool) {

@@ -31,7 +31,7 @@ func shareCondition(name string, health cairn.Health, reason cairn.Reason) cairn
 // phase is a time in which nothing changes for a worker.
 type phase struct {
 	seconds                 int
-	conditions              []cairn.Condition
+	conditions, portFaults  []cairn.Condition
 	restarts, isTargetDown  bool
 	isFollower, lacksQuorum bool // a follower is not the speaker either
 }
@@ -65,7 +65,7 @@ func runPhases(t *testing.T, dir string, kind cairn.AlertKind, phases []phase) (
 			return nil
 		}
 		o := &Observation{HasQuorum: !p.lacksQuorum, IsVoter: true, IsSpeaker: !p.isFollower, Health: func() Health { return Health{cairn.HealthOf(p.conditions), p.conditions} }}
-		if o.HasQuorum && !p.isFollower {
+		if o.PortFaults = p.portFaults; o.HasQuorum && !p.isFollower {
 			o.LeaderTerm = 1
 		}
 		var err error
@@ -91,6 +91,9 @@ func TestOneMessageForEachStartAndEnd(t *testing.T) {
 	single := shareCondition("a", cairn.HealthAtRisk, cairn.ReasonSingleCopy)
 	noLeader := during(60, newCondition(cairn.KindCluster, "prod", cairn.HealthUnavailable, cairn.ReasonNoLeader))
 	noLeader.lacksQuorum = true
+	flapped := newCondition(cairn.KindCluster, "prod", cairn.HealthDegraded, cairn.ReasonLinkBroken)
+	port := during(120, newCondition(cairn.KindCluster, "prod", cairn.HealthAtRisk, cairn.ReasonLinkBroken))
+	port.portFaults = port.conditions
 	var many []cairn.Condition
 	for i := range 500 {
 		many = append(many, shareCondition(fmt.Sprint(i), cairn.HealthAtRisk, cairn.ReasonStandbyDown))
@@ -119,8 +122,16 @@ func TestOneMessageForEachStartAndEnd(t *testing.T) {
 			[]string{"10 degraded: pool/n3/data: pool_full", "70 unavailable: node_down", "136 still degraded; ended: node_down"}},
 		"many shares": {hook, []phase{during(60, many...), during(60, many[10:]...), during(60, many[495:]...), during(60)},
 			[]string{"10 at risk: share/0: standby_down (and 499 more)", "180 healthy again"}},
-		"lost quorum":       {hook, []phase{noLeader, noLeader.afterRestart(), during(60).asFollower()}, []string{"20 unavailable: no_leader", "136 healthy again"}},
-		"disconnected node": {hook, []phase{noLeader.withTargetDown(), during(60).asFollower()}, nil},
+		"mild problem with a severe one": {hook, []phase{during(60, flapped, unserved)}, []string{"10 unavailable: share/a: node_down (and 1 more)"}},
+		"mild problem after a severe one": {hook, []phase{during(60, unserved), during(60, flapped, unserved)},
+			[]string{"10 unavailable: share/a: node_down", "70 unavailable: share/a: node_down; new: link_broken"}},
+		"port fault that the leader does not report": {hook, []phase{port.asFollower(), port.asFollower().afterRestart(), during(60).asFollower()},
+			[]string{"40 at risk: link_broken", "256 healthy again"}},
+		"port fault after a milder fault of a path": {hook, []phase{during(60, flapped), port.asFollower()}, []string{"10 degraded: link_broken", "100 at risk: link_broken"}},
+		"port fault that the leader has reported":   {hook, []phase{port, port.asFollower(), during(60).asFollower()}, []string{"10 at risk: link_broken"}},
+		"port fault of the follower":                {hook, []phase{port.asFollower().withTargetDown(), during(60).asFollower()}, nil},
+		"lost quorum":                               {hook, []phase{noLeader, noLeader.afterRestart(), during(60).asFollower()}, []string{"20 unavailable: no_leader", "136 healthy again"}},
+		"disconnected node":                         {hook, []phase{noLeader.withTargetDown(), during(60).asFollower()}, nil},
 		"webhook of the file": {"", []phase{during(60, down).asFollower(), noLeader.asFollower(), during(60, down)},
 			[]string{isDown, "80 unavailable: no_leader", "136 still unavailable; ended: no_leader"}},
 		"fault during an outage of the target": {hook, []phase{during(30, down).withTargetDown(), during(30).withTargetDown(), during(60)},
