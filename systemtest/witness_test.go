@@ -115,6 +115,11 @@ func TestWitnessServesNoClient(t *testing.T) {
 			t.Errorf("%s: exit %d:\n%s%s", o.command, o.code, o.stdout, o.stderr)
 		}
 	}
+	for _, command := range []string{"node ok-to-stop n3", "node drain n3 --dry-run", "node retire n3 --dry-run", "node show n3", "why node/n3"} {
+		if o := c.runCLI(strings.Fields(command)...); o.code != 0 || strings.Contains(o.stdout+o.stderr, "rpc error") {
+			t.Errorf("%s: exit %d:\n%s%s", o.command, o.code, o.stdout, o.stderr)
+		}
+	}
 	c.mustRun(nil, "node", "leave", "n3")
 	c.waitUntil(time.Minute, "the witness stops", func(context.Context) (bool, error) { return !witness.Running(), nil })
 }
