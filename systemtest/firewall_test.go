@@ -49,7 +49,7 @@ func TestFirewallOnClientPorts(t *testing.T) {
 		s.expectRecordReadable(0)
 		awaitFailures := func(want int) {
 			n.waitUntil(time.Minute, fmt.Sprint(want, " blocked ports"), func(context.Context) (bool, error) {
-				out := n.runCLI("status", "-o", "json").stdout
+				out := n.runCLI("status", "--all").stdout
 				if strings.Count(out, "port fails on node "+old.Name) != want || strings.Count(out, "port fails on node") != want {
 					return false, fmt.Errorf("status: %s", out)
 				}

@@ -125,14 +125,15 @@ func groupByMessage(all []cairn.Condition, members []int) (causes []cause) {
 		}
 		causes[at].members = append(causes[at].members, i)
 	}
-	if len(causes) <= maxCausesOfKind {
-		return causes
-	}
 	slices.SortStableFunc(causes, func(a, b cause) int { return len(b.members) - len(a.members) })
-	rest := cause{isVaried: true}
-	for _, c := range causes[maxCausesOfKind-1:] {
+	frequent := 0
+	for frequent < min(len(causes), maxCausesOfKind)-1 && len(causes[frequent].members) > maxSingleConditions {
+		frequent++
+	}
+	rest := cause{isVaried: len(causes) > frequent+1}
+	for _, c := range causes[frequent:] {
 		rest.members = append(rest.members, c.members...)
 	}
 	slices.Sort(rest.members)
-	return append(causes[:maxCausesOfKind-1], rest)
+	return append(causes[:frequent], rest)
 }

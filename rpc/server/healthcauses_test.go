@@ -33,7 +33,10 @@ func TestConditionsAreGroupedByCause(t *testing.T) {
 		"three stay single":      {volumeConditions(3, 1), []string{"1 m0", "1 m0", "1 m0"}},
 		"beyond the limit":       {append(volumeConditions(300, 1), pool), []string{"1 full", "300 m0"}},
 		"two messages":           {volumeConditions(300, 2), []string{"150 m0", "150 m1"}},
-		"all messages differ":    {volumeConditions(300, 300), []string{"1 m0", "1 m1", "1 m2", "1 m3", "296 m4 varied"}},
+		"all messages differ":    {volumeConditions(300, 300), []string{"300 m0 varied"}},
+		"rare messages":          {volumeConditions(7, 2), []string{"4 m0", "1 m1", "1 m1", "1 m1"}},
+		"several rare messages":  {volumeConditions(10, 3), []string{"4 m0", "6 m1 varied"}},
+		"many frequent messages": {volumeConditions(60, 6), []string{"10 m0", "10 m1", "10 m2", "10 m3", "20 m4 varied"}},
 		"a worse one is visible": {worse, []string{"1 m0", "300 m0"}},
 		"pools are not grouped":  {slices.Repeat([]cairn.Condition{pool}, 4), slices.Repeat([]string{"1 full"}, 4)},
 	} {
