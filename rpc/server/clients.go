@@ -18,9 +18,10 @@ import (
 
 const listClientsTimeout = 3 * time.Second
 
-// listClients returns no clients for the witness, and for a node that is down or whose release cannot list them.
+// listClients returns no clients for the witness, for a node that has stopped, and for one whose
+// release cannot list them.
 func (s *Server) listClients(ctx context.Context, n *cairn.Node) ([]*peerv1.Client, error) {
-	if s.cfg.ListClients == nil || n.IsWitness || n.State != cairn.NodeUp || n.CommandVersion < fsm.ConnectionsVersion {
+	if s.cfg.ListClients == nil || n.IsWitness || n.State != cairn.NodeUp || n.IsStopping || n.CommandVersion < fsm.ConnectionsVersion {
 		return nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, listClientsTimeout)
