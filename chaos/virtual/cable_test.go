@@ -166,6 +166,10 @@ func TestEitherNetworkMayFail(t *testing.T) {
 			}
 			w.expectConditions(c.want)
 			w.expectMirrorOnCable(!c.losesCable)
+			// Health and ok-to-stop count the voters that reach each other.
+			if node, _, isCutOff := strings.Cut(c.want, " has lost the first network"); isCutOff && !w.view().IsLinkBroken(w.view().NodeByName(node).ID, w.machines[2].process.self) {
+				w.failWithTrace("the broken link between %s and the third node is not recorded", node)
+			}
 
 			w.network.changeConnectivity(func() {
 				clear(w.network.blocked)

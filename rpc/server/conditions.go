@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -96,7 +97,8 @@ func clusterRef(v *fsm.View) cairn.Ref {
 // nodes get the details.
 func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, detailed bool) []cairn.Condition {
 	c := cairn.Condition{Resource: clusterRef(v)}
-	voters, up := 0, 0
+	voters := 0
+	var running []cairn.NodeID
 	var unresponsive []string
 	for _, m := range raft.Members {
 		n := v.Node(m.Node)
@@ -104,11 +106,13 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 			continue
 		}
 		if voters++; raft.nodeState(n) == cairn.NodeUp {
-			up++
+			running, c.Since = append(running, n.ID), max(c.Since, n.Network.Since)
 		} else {
 			unresponsive, c.Since = append(unresponsive, n.Name), max(c.Since, n.DownAt)
 		}
 	}
+	up, needed := len(running), namesOfNeededVoters(v, running, voters)
+	areTooFewUp := up < voters && up <= voters/2+1
 	switch {
 	case !hasQuorum:
 		c.Health, c.Reason, c.Since = cairn.HealthUnavailable, cairn.ReasonNoLeader, 0
@@ -117,9 +121,12 @@ func quorumConditions(v *fsm.View, raft Status, self cairn.NodeID, hasQuorum, de
 			slices.Sort(unresponsive)
 			c.Message += "; no response from " + namelist.Join(unresponsive)
 		}
-	case detailed && up < voters && up <= voters/2+1:
+	case detailed && (areTooFewUp || voters > 2 && len(needed) > 0):
 		c.Health, c.Reason = cairn.HealthAtRisk, cairn.ReasonQuorumAtRisk
 		c.Message = fmt.Sprintf("%d of %d voters are up; one more failure stops all changes and failovers", up, voters)
+		if !areTooFewUp {
+			c.Message = "the network fails between voters; the failure of node " + strings.Join(needed, " or ") + " stops all changes and failovers"
+		}
 		if hasSharesThatNeedQuorum(v, anyProject) {
 			c.Message += stopsFailoverShares
 		}

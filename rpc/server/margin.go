@@ -32,6 +32,32 @@ func hasSharesThatNeedQuorum(v *fsm.View, isSelected func(cairn.ProjectID) bool)
 
 func anyProject(cairn.ProjectID) bool { return true }
 
+// countConnected returns how many of the voters one of them can reach, including itself. A leader
+// needs a link to each voter of its majority, but they need none to each other.
+func countConnected(v *fsm.View, voters []cairn.NodeID) (most int) {
+	for _, leader := range voters {
+		reached := 0
+		for _, id := range voters {
+			if !v.IsLinkBroken(leader, id) {
+				reached++
+			}
+		}
+		most = max(most, reached)
+	}
+	return most
+}
+
+// namesOfNeededVoters returns the running voters without which the others reach no majority.
+func namesOfNeededVoters(v *fsm.View, running []cairn.NodeID, voters int) (names []string) {
+	for i, id := range running {
+		if countConnected(v, slices.Delete(slices.Clone(running), i, i+1)) <= voters/2 {
+			names = append(names, v.Node(id).Name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 // projectQuorumConditions tells projects that depend on the quorum that it is at risk, without the
 // details of the nodes.
 func projectQuorumConditions(v *fsm.View, raft Status, isSelected func(cairn.ProjectID) bool) []cairn.Condition {

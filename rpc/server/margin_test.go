@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -24,6 +25,7 @@ type marginFixture struct {
 // TestMarginIsReported has one story for each case. It shows the warnings of each request, which its
 // dry run must have too, and then the health of the cluster and of the volume's project.
 func TestMarginIsReported(t *testing.T) {
+	loopback := regexp.MustCompile(`127\.0\.0\.1:\d+`)
 	datadriven.RunTest(t, "testdata/margin", func(t *testing.T, d *datadriven.TestData) string {
 		var nodes, pools int
 		d.ScanArgs(t, "nodes", &nodes)
@@ -46,7 +48,7 @@ func TestMarginIsReported(t *testing.T) {
 			}
 			f.reconcileReplicas()
 		}
-		return out.String() + f.describeHealth()
+		return out.String() + loopback.ReplaceAllString(f.describeHealth(), "ADDRESS")
 	})
 }
 
@@ -55,6 +57,12 @@ func (f *marginFixture) applyFault(step []string) bool {
 	switch step[0] {
 	case "down", "up":
 		f.mustApply(&fsm.SetNodeState{Node: f.nodeByName(step[1]).id, State: cairn.NodeState(step[0])})
+	case "cut":
+		fault := &fsm.SetNetworkFault{Node: f.nodeByName(step[1]).id, IsBlamed: len(step) > 3}
+		for _, peer := range step[2:] {
+			fault.Peers = append(fault.Peers, f.nodeByName(peer).id)
+		}
+		f.mustApply(fault)
 	case "mirrors":
 		f.setMirrors("db", step[1:]...)
 		f.reconcileReplicas()
@@ -97,6 +105,12 @@ func (f *marginFixture) request(step []string, m *pb.Mutation) []string {
 		response, err = f.api.Nodes().RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: m, Node: step[1], Force: true})
 	case "drain", "retire":
 		response, err = f.api.Nodes().DrainNode(ctx, &pb.DrainNodeRequest{Mutation: m, Node: step[1], Retire: step[0] == "retire"})
+	case "ok-to-stop":
+		check, err := f.api.Nodes().CheckNodeStop(ctx, &pb.CheckNodeStopRequest{Node: step[1]})
+		if err != nil {
+			f.t.Fatal(err)
+		}
+		return check.GetReasons()
 	case "maintenance":
 		response, err = f.api.Nodes().SetNodeMaintenance(ctx, &pb.SetNodeMaintenanceRequest{Mutation: m, Node: step[1], Seconds: 60})
 	default:

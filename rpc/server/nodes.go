@@ -277,18 +277,19 @@ func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRe
 	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 
-// countVoters returns the number of voters, and of those that run on other nodes than n.
+// countVoters returns the number of voters, and of those that could elect a leader without n.
 func countVoters(v *fsm.View, n *cairn.Node, raft Status) (voters, others int) {
+	var running []cairn.NodeID
 	for _, m := range raft.Members {
 		if !m.Voter {
 			continue
 		}
 		voters++
 		if other := v.Node(m.Node); m.Node != n.ID && other != nil && other.State == cairn.NodeUp && !other.IsStopping {
-			others++
+			running = append(running, m.Node)
 		}
 	}
-	return voters, others
+	return voters, countConnected(v, running)
 }
 
 // checkRemovalKeepsQuorum returns an error if too few of the remaining voters run.
@@ -296,7 +297,7 @@ func checkRemovalKeepsQuorum(v *fsm.View, n *cairn.Node, raft Status) error {
 	voters, others := countVoters(v, n, raft)
 	isVoter := slices.ContainsFunc(raft.Members, func(m Member) bool { return m.Node == n.ID && m.Voter })
 	if remaining := voters - 1; isVoter && remaining > 0 && others <= remaining/2 {
-		return fmt.Errorf("only %d of the other %d voters are up, so the quorum would be lost; first start or remove the nodes that are down", others, remaining)
+		return fmt.Errorf("only %d of the other %d voters are up and connected, so the quorum would be lost; first start or remove the nodes that are down, or repair the network", others, remaining)
 	}
 	return nil
 }
@@ -305,7 +306,7 @@ func checkRemovalKeepsQuorum(v *fsm.View, n *cairn.Node, raft Status) error {
 func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
 	voters, left := countVoters(v, n, raft)
 	if need := voters/2 + 1; raft.raftRole(n.ID) != "non-voter" && left < need {
-		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left, and %d are needed to change anything", left, voters, need))
+		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left and connected, and %d are needed to change anything", left, voters, need))
 	}
 	keepsQuorum := len(reasons) == 0
 	for _, s := range sharesOnNode(v, n.ID) {
@@ -324,7 +325,7 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []
 // describeLossOfActive returns what happens to a share when the node of its active replica stops.
 // A failover interrupts clients too, so it is still a reason not to stop the node.
 func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
-	const advice = "; promote another replica first to avoid that"
+	const advice = "; to avoid that, drain the node or promote another replica first"
 	t := v.Type(s.Type)
 	standbys := policy.Candidates(v, s)
 	_, lacksCopies := handover.CopiesWithoutNode(v, s.ID, node)
