@@ -222,7 +222,7 @@ func (v *View) secondNetworkConditions() (all []cairn.Condition) {
 			add(a.Paths.Since, describePathFault(a, b, f))
 			if c := &all[len(all)-1]; f.IsBroken && !f.IsSecond && !v.hasThirdNodeUp(a, b) {
 				c.Health = cairn.HealthAtRisk
-				c.Message += "; clients may not reach one of the two, and without a third node the cluster cannot tell which; an operator can move its roles with cairn node drain"
+				c.Message += "; clients may not reach one of the two, and without a third node the cluster cannot tell which; an operator must drain that node"
 			}
 		}
 	}

@@ -253,7 +253,7 @@ func TestSecondNetworkSurvivesChanges(t *testing.T) {
 		time.Sleep(scale * 15 * time.Second)
 		w.network.changeConnectivity(func() { cutLinks("n1", "n2")(w.network) })
 		time.Sleep(scale * 15 * time.Second)
-		w.expectConditions("cannot tell which; an operator can move its roles with cairn node drain")
+		w.expectConditions("cannot tell which; an operator must drain that node")
 		if faults := w.view().UndecidedPortFaults(); len(faults) != 1 {
 			w.failWithTrace("the undecided faults are %v, want one", faults)
 		}
