@@ -50,6 +50,16 @@ func (e OwnerError) Error() string { return "belongs to pool " + string(e) }
 // ErrForeign reports that the name is taken by an object without Cairn's ownership mark.
 var ErrForeign = fmt.Errorf("foreign object: %w", cairn.ErrExists)
 
+// IncompleteListError reports that Pool.List has read all replicas except those that are corrupt.
+type IncompleteListError struct {
+	Objects []Object
+	Corrupt []cairn.ReplicaID
+	Err     error // why the first of them is corrupt
+}
+
+func (e *IncompleteListError) Error() string { return e.Err.Error() }
+func (e *IncompleteListError) Unwrap() error { return e.Err }
+
 // Pool stores replicas, for example in a directory, a zpool or an LVM volume group.
 type Pool interface {
 	// Info returns the pool's size, free space and properties.

@@ -35,25 +35,46 @@ type Orphan struct {
 func Orphans(v *fsm.View, objects []drivers.Object) []cairn.ReplicaID {
 	var ids []cairn.ReplicaID
 	for _, object := range objects {
-		if owner, _ := volume.OwnerOf(object.ID); v.Replica(owner) == nil {
+		if isOrphan(v, object.ID) {
 			ids = append(ids, object.ID)
 		}
 	}
 	return ids
 }
 
-// FindOrphans returns the current orphans of a pool, sorted by ID.
-func FindOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]drivers.Object, error) {
-	objects, err := pool.List(ctx)
-	if err != nil {
-		return nil, err
+func isOrphan(v *fsm.View, object cairn.ReplicaID) bool {
+	owner, _ := volume.OwnerOf(object)
+	return v.Replica(owner) == nil
+}
+
+// listOrphans returns the IDs of a pool's orphans, and the view that lacks them. A corrupt object of
+// a known replica is no obstacle, because it is not an orphan, and its own actor reports it.
+func listOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]cairn.ReplicaID, *fsm.View, error) {
+	objects, listErr := pool.List(ctx)
+	var corrupt []cairn.ReplicaID
+	if incomplete, ok := errors.AsType[*drivers.IncompleteListError](listErr); ok {
+		objects, corrupt = incomplete.Objects, incomplete.Corrupt
+	} else if listErr != nil {
+		return nil, nil, listErr
 	}
 	view, err := viewer.ReadView(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	if i := slices.IndexFunc(corrupt, func(id cairn.ReplicaID) bool { return isOrphan(view, id) }); i >= 0 {
+		return nil, nil, fmt.Errorf("orphan %s: %w", corrupt[i], listErr)
+	}
+	return Orphans(view, objects), view, nil
+}
+
+// FindOrphans returns the current orphans of a pool, sorted by ID.
+func FindOrphans(ctx context.Context, pool drivers.Pool, viewer Viewer) ([]drivers.Object, error) {
+	ids, _, err := listOrphans(ctx, pool, viewer)
 	if err != nil {
 		return nil, err
 	}
 	var found []drivers.Object
-	for _, id := range Orphans(view, objects) {
+	for _, id := range ids {
 		object, err := statOrphan(ctx, pool, id)
 		switch {
 		case errors.Is(err, cairn.ErrNotFound):

@@ -35,6 +35,32 @@ func (f *fixture) runSweeper() string {
 	return strings.Join(woken, " ")
 }
 
+// A recovered cluster serves nothing until its pools are searched, so one replica must not block that.
+func TestCorruptReplicaDoesNotHideOrphans(t *testing.T) {
+	f := newOfflineFixture(t)
+	f.requestShare("a")
+	f.reconcileShareUntilStable("a")
+	if _, err := f.pool.Create(t.Context(), drivers.CreateSpec{ID: "r-moved", Epoch: 7, Size: mib}); err != nil {
+		t.Fatal(err)
+	}
+	removeData := func(id string) {
+		if err := os.RemoveAll(filepath.Join(f.path, id, "data")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	removeData("r-a")
+	if got := f.runSweeper(); got != "r-moved" {
+		t.Errorf("the sweep woke %q, want the orphan", got)
+	}
+	if found, err := FindOrphans(t.Context(), f.pool, f); err != nil || len(found) != 1 || found[0].ID != "r-moved" {
+		t.Errorf("found %+v, %v; want the orphan", found, err)
+	}
+	removeData("r-moved")
+	if _, err := FindOrphans(t.Context(), f.pool, f); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Errorf("a corrupt orphan gives %v, want ErrCorrupt", err)
+	}
+}
+
 func TestSweepRetainsOnlyCompleteOrphans(t *testing.T) {
 	var log bytes.Buffer
 	f := newOfflineFixture(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })

@@ -33,15 +33,10 @@ func (s *Sweeper) Reconcile(ctx context.Context, id string) (actors.Outcome, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, 10*cfg.StepTimeout)
 	defer cancel()
-	objects, err := pool.List(ctx)
-	if err != nil {
-		return actors.Outcome{}, fmt.Errorf("sweep: list: %w", err)
-	}
-	view, err := cfg.Viewer.ReadView(ctx)
+	unlisted, view, err := listOrphans(ctx, pool, cfg.Viewer)
 	if err != nil {
 		return actors.Outcome{}, fmt.Errorf("sweep: %w", err)
 	}
-	unlisted := Orphans(view, objects)
 	ids := slices.Clone(unlisted)
 	for _, known := range s.Actor.Orphans() {
 		if known.Pool == cairn.PoolID(id) && !slices.Contains(ids, known.Replica) {

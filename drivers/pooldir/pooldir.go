@@ -6,6 +6,7 @@
 package pooldir
 
 import (
+	"cmp"
 	"bytes"
 	"encoding/json"
 	"errors"
@@ -133,24 +134,30 @@ func parseFormat(data []byte) (int, error) {
 }
 
 // List returns the result of stat for every replica in the pool. It fails if any replica cannot be
-// read, because the list would be incomplete.
+// read, because the list would be incomplete. Corrupt ones cause a drivers.IncompleteListError.
 func List(path string, pool cairn.PoolID, stat func(cairn.ReplicaID) (drivers.Object, error)) ([]drivers.Object, error) {
 	ids, err := Candidates(path, pool)
 	if err != nil {
 		return nil, err
 	}
-	var list []drivers.Object
+	var list drivers.IncompleteListError
 	for _, id := range ids {
 		object, err := stat(id)
 		switch {
 		case errors.Is(err, cairn.ErrNotFound), errors.Is(err, drivers.ErrForeign):
 			continue // The entry was deleted concurrently or is unmanaged.
+		case errors.Is(err, cairn.ErrCorrupt):
+			list.Corrupt, list.Err = append(list.Corrupt, id), cmp.Or(list.Err, fmt.Errorf("replica %s: %w", id, err))
 		case err != nil:
 			return nil, fmt.Errorf("replica %s: %w", id, err)
+		default:
+			list.Objects = append(list.Objects, object)
 		}
-		list = append(list, object)
 	}
-	return list, nil
+	if list.Err != nil {
+		return nil, &list
+	}
+	return list.Objects, nil
 }
 
 // Candidates returns the sorted, unique names that could be replicas, including incomplete ones. It
