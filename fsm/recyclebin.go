@@ -76,7 +76,7 @@ func (tx *Tx) updateRecycleBinState(id cairn.ShareID) {
 		return
 	}
 	for r := range tx.ReplicasOf(id) {
-		if r.Have.Presence == cairn.Present && !r.Settled() && !tx.canDeleteLater(old, r, "") {
+		if r.Have.Presence == cairn.Present && !r.Settled() && !tx.canDeleteLater(old, r, "") && !tx.isFailingStandby(r) {
 			return
 		}
 	}
@@ -90,6 +90,12 @@ func (tx *Tx) updateRecycleBinState(id cairn.ShareID) {
 	row.Bin.Closed = true
 	putRow(tx, tx.shares, &row)
 	tx.emitEvent("share.deleted", row.Project, row.Ref(), row.Name)
+}
+
+// isFailingStandby reports whether a standby has answered the last change with a fault. It may never
+// settle, so a recycled share waits for it no more than for an unreachable one.
+func (v *View) isFailingStandby(r *cairn.Replica) bool {
+	return v.hasVersion(failingStandbyVersion) && r.Role == cairn.RoleStandby && r.Have.Generation == r.Generation && !r.Have.Fault.Healthy()
 }
 
 // purgeShare permanently deletes a share in the recycle bin, with its snapshots.

@@ -104,4 +104,5 @@ const (
 	replicationWaitVersion = 9 // a revert or reimage waits for the standbys, or warns
 
 	DataSectorSizeVersion = 11 // a restore or an import can choose the sector size of its volume
+	failingStandbyVersion = 11 // a share enters the recycle bin although a standby has a fault
 )
