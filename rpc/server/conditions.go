@@ -195,7 +195,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonNodeUnreachable:
 		return "check the node's firewall, cable, switch port and MTU; it returns by itself after the repair"
 	case cairn.ReasonLinkBroken:
-		return "check the firewalls, routes and MTU between these nodes, in both directions; for their addresses: cairn node list; cairn cluster network show"
+		return "check the firewalls, routes and MTU between these nodes, in both directions; an operator can list their addresses: cairn node list; cairn cluster network show"
 	case cairn.ReasonPoolFault:
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolSlow:
