@@ -84,7 +84,7 @@ var layers = map[string][]string{
 	"drivers/ganesha":                             {"", "drivers", "drivers/calls", "drivers/tool", "drivers/record", "drivers/nfs/compound"},
 	"replication":                                 {"", "fsm", "actors", "internal/block/mirror", "internal/block/space", "rpc"},
 	"usage":                                       {"", "drivers"},
-	"rpc/attach":                                  {"", "rpc/client", "rpc/pb", "drivers/disk", "drivers/nbd/client", "drivers/tool", "internal/connector"},
+	"rpc/attach":                                  {"", "rpc/client", "rpc/pb", "drivers/disk", "drivers/nbd/client", "drivers/record", "drivers/tool", "internal/connector"},
 	"internal/connector":                          {"", "rpc/pb", "drivers/disk", "drivers/iscsi", "drivers/nbd/client"},
 	"rpc/csi":                                     {"", "rpc/attach", "rpc/client", "rpc/errs", "rpc/pb", "drivers/disk", "drivers/tool", "internal/kubeapi", "internal/xfs"},
 	"internal/xfs":                                {"drivers/tool"},

@@ -46,6 +46,14 @@ func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string)
 
 // ConnectWith is like Connect, but starts the relay with another program.
 func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string, args []string) (device string, err error) {
+	return connect(ctx, attachment, func() error { return nil }, func() (string, error) {
+		return startRelay(ctx, cmp.Or(attachment.GetSnapshot(), attachment.GetVolume()), program, args)
+	})
+}
+
+// connect calls prepare before it creates a device or returns an existing one, and start if the
+// device needs a relay.
+func connect(ctx context.Context, attachment *pb.Attachment, prepare func() error, start func() (string, error)) (device string, err error) {
 	// An Orphan has no connection, and neither has an attachment that is not served yet. The relay
 	// queries the connection, and checks its protocol.
 	if attachment.GetConnection() != nil {
@@ -54,10 +62,24 @@ func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string,
 			return "", err
 		}
 		if !c.IsRelayed {
+			if err := prepare(); err != nil {
+				return "", err
+			}
 			return c.Initiator.Connect(ctx, attachment.GetConnection().GetData())
 		}
 	}
-	volume := cmp.Or(attachment.GetSnapshot(), attachment.GetVolume())
+	if device, err = findRelayed(ctx, cmp.Or(attachment.GetSnapshot(), attachment.GetVolume()), attachment.GetId()); err != nil {
+		return "", err
+	}
+	if err := prepare(); err != nil || device != "" {
+		return device, err
+	}
+	return start()
+}
+
+// findRelayed returns the attachment's device if its relay is running. Otherwise it removes a device
+// that a new relay must not take over.
+func findRelayed(ctx context.Context, volume, attachment string) (device string, err error) {
 	relay, err := readRecord(volume)
 	if err != nil {
 		return "", err
@@ -65,7 +87,7 @@ func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string,
 	if device, err = disk.Find(volume); err != nil {
 		return "", err
 	}
-	switch isSame := relay.attachment == attachment.GetId(); {
+	switch isSame := relay.attachment == attachment; {
 	case device != "" && isSame && relay.isRunning:
 		return device, nil
 	case device != "" && (relay.attachment == "" || isSame && disk.CanResume(device)):
@@ -76,7 +98,7 @@ func ConnectWith(ctx context.Context, attachment *pb.Attachment, program string,
 			return "", fmt.Errorf("the disk of an earlier connection is still here: %w", err)
 		}
 	}
-	return startRelay(ctx, volume, program, args)
+	return "", nil
 }
 
 func logPath(volume string) string { return filepath.Join(disk.Dir, "volume-"+volume+".log") }
@@ -148,7 +170,7 @@ func Disconnect(ctx context.Context, volume string) error {
 			return err
 		}
 	}
-	return nil
+	return removeLink(volume)
 }
 
 // removeDevice removes a device that is not in use, without a flush, and waits until its relay has

@@ -69,6 +69,7 @@ func (r *Relay) Serve(ctx context.Context) error {
 		return err
 	}
 	defer record.Close()
+	defer func() { _ = removeLink(r.Volume) }() // Disconnect and the next connection try again.
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	volume := &locator{query: r.queryURL, dial: r.dialURL, close: (*nbd.Client).Close}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/attach"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -42,6 +43,7 @@ type flags struct {
 	stale   bool
 	output  outputFlags
 	change  changeFlags
+	disk    attach.Options // for --here
 }
 
 type outputFlags struct {

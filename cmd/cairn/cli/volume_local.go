@@ -66,7 +66,7 @@ func (r *runner) connectLocalDevice(ctx context.Context, attachment *pb.Attachme
 	if attachment.GetSnapshot() != "" {
 		kind, args = cairn.KindSnapshot, append(args, "--snapshot")
 	}
-	device, err = attach.Connect(ctx, attachment, args)
+	device, err = attach.ConnectDisk(ctx, attachment, args, r.flags.disk)
 	switch {
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return "", &messageError{fmt.Sprintf("%s is attached, but this machine cannot reach it at %s within %s; check the firewalls in between",
