@@ -30,7 +30,13 @@ type AccessRule struct {
 	ReplaysWrites bool `json:",omitempty" since:"8"`
 	// HasNodeAddress is set if an iSCSI host was attached before the volume got its service address.
 	HasNodeAddress bool `json:",omitempty" since:"9"`
+	// IncomingOrder is positive for a host that only reads until it takes the volume over. It then
+	// replaces the hosts with a lower value.
+	IncomingOrder uint64 `json:",omitempty" since:"11"`
 }
+
+// IsIncoming reports whether the host must take the volume over before it can write.
+func (r *AccessRule) IsIncoming() bool { return r.IncomingOrder > 0 }
 
 // AccessKind specifies how an access rule identifies a client.
 type AccessKind string

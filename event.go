@@ -50,13 +50,14 @@ const (
 // store the rendered text, so replaying an old log needs the original wording. Changing the
 // arguments requires a new variant, because stored events keep their arguments.
 var eventTexts = map[string]string{
-	"access.allowed": "%s %s gets %s on %s",
-	"access.applied": "%s %s has %s on %s",
-	"access.changed": "%s %s now gets %s on %s",
-	"access.denied":  "%s %s loses access to %s",
-	"access.ended":   "host %s lost %s because node %s took over, perhaps without the last writes; attach it again",
-	"access.error":   "%s %s on %s: %s",
-	"access.removed": "%s %s has no access to %s any more",
+	"access.allowed":    "%s %s gets %s on %s",
+	"access.applied":    "%s %s has %s on %s",
+	"access.changed":    "%s %s now gets %s on %s",
+	"access.denied":     "%s %s loses access to %s",
+	"access.taken_over": "host %s has taken %s over from host %s",
+	"access.ended":      "host %s lost %s because node %s took over, perhaps without the last writes; attach it again",
+	"access.error":      "%s %s on %s: %s",
+	"access.removed":    "%s %s has no access to %s any more",
 
 	"access.login":    "user %s logs in to %s as %s: its login collided with that of another user",
 	"access.password": "user %s gets a new password for %s",

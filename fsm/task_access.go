@@ -124,6 +124,8 @@ type AllowAccess struct {
 	Exclusive bool `since:"8"`
 	// IsReattach rejects the command unless Rule is the attachment of a fenced host.
 	IsReattach bool `since:"10"`
+	// IsTakeover lets the incoming host write whose attachment has the ID, share and client of Rule.
+	IsTakeover bool `since:"11"`
 }
 
 // DenyAccess revokes an access rule. The row is removed once the node reports that it enforces the
@@ -226,6 +228,9 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 }
 
 func (c *AllowAccess) apply(tx *Tx) (string, error) {
+	if c.IsTakeover {
+		return c.takeOver(tx)
+	}
 	if err := tx.checkVolumeAdmits(&c.Rule); err != nil {
 		return "", err
 	}
@@ -255,6 +260,9 @@ func (c *AllowAccess) grant(tx *Tx) (string, error) {
 	if err := tx.checkRule(to, &rule); err != nil {
 		return "", err
 	}
+	if err := tx.orderIncomingHost(to, &rule); err != nil {
+		return "", err
+	}
 	old := tx.findRule(to, &rule)
 	if c.Exclusive && old != nil && !old.State.Denied() {
 		return "", wrapf(cairn.ErrExists, "%s: has a rule for %s %s", to.ref(), rule.Kind, rule.Who)
@@ -266,6 +274,10 @@ func (c *AllowAccess) grant(tx *Tx) (string, error) {
 	id, changed, err := tx.grantOrUpdateRule(to, &rule)
 	if err != nil {
 		return "", err
+	}
+	if row := tx.Rule(id); row.IsIncoming() && !rule.IsIncoming() {
+		tx.admitIncomingHost(to, row) // No other host excludes it any longer.
+		changed = true
 	}
 	if changed {
 		tx.updateAllDesiredStates(to.share.ID, nil)
@@ -461,14 +473,19 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 	}
 	row := *old
 	row.Level = rule.Level
-	switch row.State {
-	case cairn.RuleQueuedToApply, cairn.RuleApplying:
-		putRow(tx, tx.rules, &row) // The rule was never enforced, so changing its level does not change its state.
-	default:
-		tx.queueRuleChange(to, &row, cairn.RuleQueuedToUpdate)
-	}
+	tx.updateRule(to, &row)
 	tx.emitAccessEvent("access.changed", to, row.Kind, row.Who, row.Level, to.ref())
 	return row.ID, true, nil
+}
+
+// updateRule writes a changed rule, and has its node apply the change.
+func (tx *Tx) updateRule(to ruleTarget, row *cairn.AccessRule) {
+	switch row.State {
+	case cairn.RuleQueuedToApply, cairn.RuleApplying:
+		putRow(tx, tx.rules, row) // The rule was never enforced, so its state does not change.
+	default:
+		tx.queueRuleChange(to, row, cairn.RuleQueuedToUpdate)
+	}
 }
 
 const applyingRules = "rules are being applied"

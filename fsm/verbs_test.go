@@ -299,7 +299,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return &ExpireSnapshot{cairn.NodeID(a.takeValue("node", "n1")), cairn.SnapshotID(a.positionalArg(0))}
 	},
 	"allow": func(s *story, a *args) Command {
-		return &AllowAccess{Rule: s.buildRule(a, cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:]), IsReattach: a.takeValue("reattach", "") != ""}
+		return &AllowAccess{Rule: s.buildRule(a, cairn.ShareID(a.positionalArg(0)), cairn.SnapshotID(a.takeValue("snapshot", "")), a.pos[1:]), IsReattach: a.takeValue("reattach", "") != "", IsTakeover: a.takeValue("takeover", "") != ""}
 	},
 	"deny": func(s *story, a *args) Command {
 		return &DenyAccess{cairn.RuleID(a.positionalArg(0)), cairn.ShareID(a.takeValue("fenced", ""))}
@@ -428,6 +428,9 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 	}
 	r.Initiator, r.Consumer = a.takeValue("initiator", ""), a.takeValue("consumer", "")
 	r.ReplaysWrites = a.takeValue("replays", "") != ""
+	if a.takeValue("incoming", "") != "" {
+		r.IncomingOrder = 1
+	}
 	return r
 }
 

@@ -106,9 +106,10 @@ func (tx *Tx) isSameInitiator(a, b string) bool {
 	return a == b || tx.hasVersion(foldedInitiatorsVersion) && strings.EqualFold(a, b)
 }
 
-// checkHostMayAttach rejects a second host, unless the type allows multi-attach or the hosts have
-// the same consumer. It also rejects a host whose previous attachment is still being removed. Each
-// attachment gets its own secret, so that a stale connection of the old one cannot reconnect.
+// checkHostMayAttach rejects a second host, unless it is incoming, the type allows multi-attach or
+// the hosts have the same consumer. It also rejects a host whose previous attachment is still being
+// removed. Each attachment gets its own secret, so that a stale connection of the old one cannot
+// reconnect.
 func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) error {
 	if !to.share.IsVolume() {
 		return nil
@@ -121,7 +122,7 @@ func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) err
 	}
 	for other := range tx.RulesOf(to.share.ID, "") {
 		isSameConsumer := rule.Consumer != "" && rule.Consumer == other.Consumer
-		if other.Who != rule.Who && !isSameConsumer && !tx.Type(to.share.Type).MultiAttach() {
+		if other.Who != rule.Who && !isSameConsumer && !rule.IsIncoming() && !tx.Type(to.share.Type).MultiAttach() {
 			return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
 		}
 	}
@@ -145,8 +146,12 @@ func (tx *Tx) detachAllHosts(s *cairn.Share) {
 
 // detachHostsAfterLoss detaches the hosts of a synchronous volume that may have lost unflushed
 // writes. A sole host that replays them stays. Several hosts could replay over each other's data.
+// An incoming host has written nothing, and after a takeover the revoked host cannot replay.
 func (tx *Tx) detachHostsAfterLoss(s *cairn.Share) {
-	if rules := slices.Collect(tx.RulesOf(s.ID, "")); len(rules) != 1 || !rules[0].ReplaysWrites {
+	rules := slices.DeleteFunc(slices.Collect(tx.RulesOf(s.ID, "")), func(r *cairn.AccessRule) bool {
+		return r.IsIncoming() || r.State.Denied() && tx.hasVersion(IncomingHostsVersion) && !tx.Type(s.Type).MultiAttach()
+	})
+	if len(rules) > 1 || len(rules) == 1 && !rules[0].ReplaysWrites {
 		tx.detachAllHosts(s)
 	}
 }

@@ -27,6 +27,8 @@ type connection struct {
 	transport net.Conn      // the connection beneath TLS
 	in        *bufio.Reader // reads from conn and records each arrival
 	wake      chan struct{} // wakes a parked watchSilence
+	// wantsWrite is nil unless the host is incoming. It then signals that a change is held back.
+	wantsWrite chan struct{}
 
 	mu          sync.Mutex
 	outstanding int       // requests without a complete reply
@@ -80,7 +82,25 @@ func (c *connection) Read(p []byte) (int, error) {
 	return n, err
 }
 
+// takeOverAtFirstChange closes the connection once an incoming host has asked to write. The next
+// connection sends the changes that this one has held back.
+func (c *connection) takeOverAtFirstChange(ctx context.Context, takeOver func(context.Context)) {
+	select {
+	case <-c.wantsWrite:
+		takeOver(ctx)
+		c.close()
+	case <-ctx.Done():
+	}
+}
+
 func (c *connection) send(x *exchange, isShared bool) error {
+	if c.wantsWrite != nil && x.modifiesVolume() && x.Command != client.Resume {
+		select {
+		case c.wantsWrite <- struct{}{}:
+		default:
+		}
+		return nil
+	}
 	c.addOutstanding(1)
 	return writeRequest(c.conn, x, isShared)
 }

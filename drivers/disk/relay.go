@@ -38,6 +38,9 @@ type Config struct {
 	// nothing for a second. It returns true to make the relay reconnect, and false when its context
 	// is done, which happens when the silence ends. It never runs concurrently with Open.
 	WaitForMove func(context.Context) bool
+	// TakeOver is called when an incoming host has its first change to send. It asks the cluster to
+	// let this host write. The relay then reconnects, and calls it again if it still may not.
+	TakeOver func(context.Context)
 	// Grown is called with the new size when the volume has grown.
 	Grown func(size int64) error
 	// Keep limits the bytes of unflushed writes in the journal.
@@ -54,6 +57,9 @@ type Config struct {
 type Relay struct {
 	config Config
 	id     uint64 // identifies the relay's connections to the server
+
+	// wasIncoming is set if the last connection could not write. Only serveConnection uses it.
+	wasIncoming bool
 
 	sending sync.Mutex // serializes writes to the server
 
@@ -233,6 +239,10 @@ func (r *Relay) serveConnection(ctx context.Context, conn net.Conn, state client
 	ctx, cancel := context.WithCancel(ctx)
 	var watcher sync.WaitGroup
 	watcher.Go(func() { server.watchSilence(ctx, r.config.WaitForMove) })
+	if state.IsIncoming && r.config.TakeOver != nil {
+		server.wantsWrite = make(chan struct{}, 1)
+		watcher.Go(func() { server.takeOverAtFirstChange(ctx, r.config.TakeOver) })
+	}
 	defer watcher.Wait()
 	defer cancel()
 	r.mu.Lock()
@@ -242,6 +252,11 @@ func (r *Relay) serveConnection(ctx context.Context, conn net.Conn, state client
 	if ended || r.resume(server, state) != nil || r.replayJournal(server, state) != nil {
 		return
 	}
+	// The journal lacks what the host that was taken over has left unflushed.
+	if r.wasIncoming && !state.IsIncoming && r.flushBeforeRequests(server) != nil {
+		return
+	}
+	r.wasIncoming = state.IsIncoming
 	sent := make(chan struct{})
 	r.sending.Lock()
 	waiting := r.enableSending(state.IsShared)

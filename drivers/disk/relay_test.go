@@ -44,6 +44,8 @@ type fixture struct {
 	done     chan error
 	grown    chan int64
 	cookie   uint64
+	// takeovers blocks each call of Config.TakeOver until the test receives from it.
+	takeovers chan struct{}
 
 	mu       sync.Mutex
 	detached error // if set, the error that dialServer returns
@@ -55,7 +57,7 @@ func (allowAllGuard) Check(cairn.ReplicaID, uint64) error { return nil }
 
 func newFixture(t *testing.T, keep int64) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	m := &fixture{T: t, ctx: ctx, done: make(chan error, 1), grown: make(chan int64, 1), ca: x509.NewCertPool()}
+	m := &fixture{T: t, ctx: ctx, done: make(chan error, 1), grown: make(chan int64, 1), ca: x509.NewCertPool(), takeovers: make(chan struct{})}
 	// The server is started only to obtain a test certificate.
 	certified := httptest.NewTLSServer(nil)
 	certified.Close()
@@ -85,7 +87,13 @@ func newFixture(t *testing.T, keep int64) *fixture {
 	m.must(err)
 	ours, theirs := net.Pipe()
 	m.kernel = theirs
-	m.relay = NewRelay(Config{Kernel: ours, Server: first, Open: m.dialServer, Grown: func(size int64) error { m.grown <- size; return nil }, Keep: keep})
+	takeOver := func(ctx context.Context) {
+		select {
+		case m.takeovers <- struct{}{}:
+		case <-ctx.Done():
+		}
+	}
+	m.relay = NewRelay(Config{Kernel: ours, Server: first, Open: m.dialServer, TakeOver: takeOver, Grown: func(size int64) error { m.grown <- size; return nil }, Keep: keep})
 	go func() { m.done <- m.relay.Run(ctx) }()
 	return m
 }
@@ -322,12 +330,11 @@ func TestJournalSizeIsBounded(t *testing.T) {
 	}
 }
 
-func TestReconnectDetectsLargerVolume(t *testing.T) {
+func TestExtensionGrowsDeviceWithoutPolling(t *testing.T) {
 	m := newFixture(t, size)
 	m.must(os.Truncate(m.spec.Root, 2*size))
 	m.spec.Size = 2 * size
 	m.exportVolume()
-	m.relay.Reconnect()
 	if got := <-m.grown; got != 2*size {
 		t.Errorf("Grown was called with size %d, want %d", got, 2*size)
 	}

@@ -41,6 +41,11 @@ func (r *Relay) replayJournal(server *connection, state client.State) error {
 	}
 	// Other hosts may now write to the volume. Flush the journaled writes, so that a replay can
 	// never overwrite those hosts' data.
+	return r.flushBeforeRequests(server)
+}
+
+// flushBeforeRequests flushes the volume on a connection that does not carry requests yet.
+func (r *Relay) flushBeforeRequests(server *connection) error {
 	flush := &exchange{Request: client.Request{Command: client.Flush, Cookie: ownCookie}, after: r.journal.acknowledged}
 	reply, err := server.roundTrip(flush)
 	if err != nil {

@@ -31,6 +31,8 @@ type Host struct {
 	Open func(context.Context) (*client.Client, error)
 	// WaitForMove is called while the server is silent; see Config.WaitForMove.
 	WaitForMove func(context.Context) bool
+	// TakeOver is called before an incoming host's first change; see Config.TakeOver.
+	TakeOver func(context.Context)
 	// Ready is called with the device's path as soon as the device is usable.
 	Ready func(device string) error
 	// Attached receives the new relay, so that the caller can call Relay.Reconnect after the volume
@@ -82,7 +84,7 @@ func Serve(ctx context.Context, h Host) error {
 		return errors.Join(err, server.Close(), ours.Close())
 	}
 	relay := NewRelay(Config{
-		Kernel: ours, Server: server, Open: h.Open, WaitForMove: h.WaitForMove, Keep: journalLimit,
+		Kernel: ours, Server: server, Open: h.Open, WaitForMove: h.WaitForMove, TakeOver: h.TakeOver, Keep: journalLimit,
 		Grown: func(size int64) error { return driver.Resize(device, h.Volume, size) },
 	})
 	// The journal lacks what an earlier host or relay has left unflushed.

@@ -14,6 +14,7 @@ type level int
 const (
 	levelNone level = iota
 	levelRead
+	levelIncoming // may read, and is offered a writable disk that it must first take over
 	levelWrite
 )
 
@@ -90,10 +91,12 @@ func (t *settings) accessLevel(c credential) level {
 		}
 		switch {
 		case !matches || rule.State.Denied():
-		case rule.Level == cairn.AccessRW && !isReadOnly(t.spec):
-			granted = max(granted, levelWrite)
-		default:
+		case rule.Level != cairn.AccessRW || isReadOnly(t.spec):
 			granted = max(granted, levelRead)
+		case rule.IsIncoming():
+			granted = max(granted, levelIncoming)
+		default:
+			granted = max(granted, levelWrite)
 		}
 	}
 	return granted

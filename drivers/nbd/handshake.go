@@ -80,7 +80,7 @@ func (o volumeAccess) transmissionFlags(structured bool) uint16 {
 		return o.upstream.server.Flags
 	}
 	flags := volumeHasFlags | volumeFlush | volumeFUA | volumeMultiConn | volumeCache
-	if o.level < levelWrite {
+	if o.level < levelIncoming {
 		flags |= volumeReadOnly
 	} else {
 		flags |= volumeTrim | volumeZeroes | volumeFastZeroes
@@ -350,6 +350,9 @@ func encodeVolumeState(state nbdclient.State) []byte {
 	var flags byte
 	if state.CanResume {
 		flags |= stateCanResume
+	}
+	if state.IsIncoming {
+		flags |= stateIncoming
 	}
 	if state.IsShared {
 		flags |= stateShared

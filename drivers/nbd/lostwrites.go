@@ -38,7 +38,7 @@ func (v *volume) canForgetFlushFailure(spec drivers.ExportSpec) bool {
 // listWriters returns the IDs of the rules that admit writes.
 func listWriters(spec drivers.ExportSpec) (ids []string) {
 	for _, r := range spec.Rules {
-		if r.Level == cairn.AccessRW && !r.State.Denied() {
+		if r.Level == cairn.AccessRW && !r.IsIncoming() && !r.State.Denied() {
 			ids = append(ids, string(r.ID))
 		}
 	}

@@ -258,6 +258,7 @@ func (e *Exporter) findLocalVolume(ctx context.Context, cred credential) (volume
 		if best.volume == nil || isReadOnly(bestSpec) && !isReadOnly(current.spec) || isReadOnly(bestSpec) == isReadOnly(current.spec) && bestSpec.Epoch < current.spec.Epoch {
 			best, bestSpec = volumeAccess{volume: v, level: granted, size: current.size, sectorSize: current.spec.SectorSize}, current.spec
 			best.state.Verifier, best.state.IsShared, best.state.CanResume = v.verifier, current.spec.MultiAttach, true
+			best.state.IsIncoming = granted == levelIncoming
 		}
 	}
 	e.mu.RUnlock()

@@ -69,6 +69,7 @@ const (
 	stateShared    byte = 1 << 0
 	stateForwarded byte = 1 << 1
 	stateCanResume byte = 1 << 2
+	stateIncoming  byte = 1 << 3
 
 	cmdResume command = 0x4341
 )

@@ -146,6 +146,9 @@ func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
 		return // The client's rule or the export was removed meanwhile.
 	}
 	conn.enableBlockingIO()
+	// A write of a revoked host must not follow this client's requests. The wait fails only if c is
+	// closed, and serve then returns immediately.
+	_ = c.volume.disconnectClients(c.ctx, c.volume.settings.Load().mustDisconnect)
 	if err := c.serve(); err != nil && negotiated.volume.protocolErrors.shouldLog() {
 		negotiated.volume.logger.Warn("nbd: a client broke the protocol; others within a minute are not logged", "client", conn.RemoteAddr(), "err", err)
 	}

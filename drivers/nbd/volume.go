@@ -116,6 +116,7 @@ func (v *volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 		return err
 	}
 	v.settings.Store(&settings{spec: spec, size: size})
+	v.abortConnections((*connection).isRelayWithOldSize)
 	return nil
 }
 

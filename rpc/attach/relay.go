@@ -6,6 +6,7 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/signal"
 	"slices"
@@ -25,6 +26,8 @@ import (
 const (
 	// attemptTimeout bounds one attempt to reach the volume or the cluster.
 	attemptTimeout = 10 * time.Second
+	// takeoverWait is how long a relay waits for its takeover to be confirmed, before it reconnects.
+	takeoverWait = time.Second
 	// growthInterval is how often the relay queries the size of the volume.
 	growthInterval = 30 * time.Second
 	// refreshSignal makes the relay's process query the size immediately.
@@ -74,7 +77,7 @@ func (r *Relay) Serve(ctx context.Context) error {
 	defer cancel()
 	volume := &locator{query: r.queryURL, dial: r.dialURL, close: (*nbd.Client).Close}
 	err = disk.Serve(ctx, disk.Host{
-		Volume: r.Volume, Ready: r.Ready, WaitForMove: volume.waitForMove,
+		Volume: r.Volume, Ready: r.Ready, WaitForMove: volume.waitForMove, TakeOver: r.takeOver,
 		Open: func(ctx context.Context) (*nbd.Client, error) {
 			server, err := volume.connect(ctx)
 			if err == nil {
@@ -156,17 +159,25 @@ func (r *Relay) queryURL(ctx context.Context) (string, error) {
 	return r.selectURL(all)
 }
 
-func (r *Relay) selectURL(all []*pb.Attachment) (string, error) {
+func (r *Relay) selectAttachment(all []*pb.Attachment) (*pb.Attachment, error) {
 	at := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetId() == r.Attachment })
 	if at < 0 || cairn.RuleState(all[at].GetState()).Denied() {
-		return "", fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
+		return nil, fmt.Errorf("volume %s: is no longer attached to this machine: %w", r.Volume, cairn.ErrNotFound)
 	}
-	urls := all[at].GetUrls()
+	return all[at], nil
+}
+
+func (r *Relay) selectURL(all []*pb.Attachment) (string, error) {
+	own, err := r.selectAttachment(all)
+	if err != nil {
+		return "", err
+	}
+	urls := own.GetUrls()
 	if len(urls) == 0 {
 		return "", nil
 	}
-	if c, err := connector.For(all[at]); err != nil || !c.IsRelayed {
-		return "", fmt.Errorf("volume %s: protocol %.40q: %w", r.Volume, all[at].GetConnection().GetDriverVolumeType(), errNotRelayed)
+	if c, err := connector.For(own); err != nil || !c.IsRelayed {
+		return "", fmt.Errorf("volume %s: protocol %.40q: %w", r.Volume, own.GetConnection().GetDriverVolumeType(), errNotRelayed)
 	}
 	return urls[len(urls)-1], nil // A service address comes first, and would hide a move.
 }
@@ -181,8 +192,53 @@ func (r *Relay) listAttachments(ctx context.Context) ([]*pb.Attachment, error) {
 	return response.GetAttachments(), err
 }
 
-// reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. An NBD server
-// reports the size only in the handshake.
+// takeOver asks the cluster to let this incoming host write. It retries until the cluster has agreed
+// or the attachment is gone, because the write cannot continue otherwise.
+func (r *Relay) takeOver(ctx context.Context) {
+	for start, isLogged := time.Now(), false; ; {
+		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
+		err := r.requestTakeover(attempt)
+		cancel()
+		if err == nil || errors.Is(err, cairn.ErrNotFound) || ctx.Err() != nil {
+			return
+		}
+		if !isLogged {
+			slog.Warn("writes wait until this host can take the volume over", "volume", r.Volume, "err", err)
+			isLogged = true
+		}
+		r.reloadAfterFailure(ctx)
+		select {
+		case <-time.After(retryInterval(time.Since(start))):
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+func (r *Relay) requestTakeover(ctx context.Context) error {
+	all, err := r.listAttachments(ctx)
+	if err != nil {
+		return err
+	}
+	own, err := r.selectAttachment(all)
+	if err != nil {
+		return err
+	}
+	cluster := r.cluster.Load()
+	response, err := cluster.Volumes().AttachVolume(ctx, &pb.AttachVolumeRequest{Volume: r.Volume, Host: own.GetHost(), TakeOver: r.Attachment})
+	if err != nil {
+		return err
+	}
+	// Another task can delay this one although the server has applied the change. The next handshake
+	// decides, so the result of the wait does not matter.
+	ctx, cancel := context.WithTimeout(ctx, takeoverWait)
+	defer cancel()
+	_, _ = cluster.WaitTask(ctx, response.GetTask(), nil)
+	return nil
+}
+
+// reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. Servers of
+// release 0.5.0 and earlier do not close the connection for that.
 func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay, refresh <-chan os.Signal) {
 	for {
 		select {

@@ -61,6 +61,19 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 				return nil, err
 			}
 			rule.Share = volume.ID
+			if (req.GetIncoming() || req.GetTakeOver() != "") && v.CommandVersion() < fsm.IncomingHostsVersion {
+				return nil, fmt.Errorf("%s: can have an incoming host when every node is upgraded: %w", volume.Ref(), cairn.ErrPrecondition)
+			}
+			if id := req.GetTakeOver(); id != "" {
+				if !isID(id) {
+					return nil, fmt.Errorf("take_over %s: want the ID of an attachment: %w", quoteTruncated(id), cairn.ErrInvalid)
+				}
+				rule = cairn.AccessRule{ID: cairn.RuleID(id), Share: volume.ID, Kind: cairn.AccessHost, Who: rule.Who}
+				return &fsm.AllowAccess{Rule: rule, IsTakeover: true}, nil
+			}
+			if req.GetIncoming() {
+				rule.IncomingOrder = 1 // The state machine assigns the position.
+			}
 			if req.GetReattach() {
 				fenced, err := s.findFencedRule(v, volume, rule.Who)
 				if err != nil {
@@ -198,7 +211,7 @@ func (s *Server) attachmentsPB(v *fsm.View, caller *caller, volume *cairn.Share,
 func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) (_ *pb.Attachment, err error) {
 	response := &pb.Attachment{
 		Id: string(rule.ID), Volume: string(rule.Share), Host: rule.Who, Level: string(rule.Level), State: string(rule.State), CreatedAt: formatTimestamp(rule.CreatedAt),
-		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot),
+		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot), Incoming: rule.IsIncoming(),
 	}
 	if withSecret && (rule.Snapshot == "" || isSnapshotExported(v, rule)) {
 		key, _ := s.attachmentSecret(rule.ID)
@@ -227,6 +240,9 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	rules := slices.Collect(q.view.RulesOf(s.ID, ""))
 	for _, rule := range rules {
 		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
+		if rule.IsIncoming() && len(rules) > 1 {
+			f.addLine("incoming", "the first write of host %s detaches the hosts that were attached before it", rule.Who)
+		}
 	}
 	for rule := range q.view.AllRulesOf(s.ID) {
 		if snap := q.view.Snapshot(rule.Snapshot); snap != nil {

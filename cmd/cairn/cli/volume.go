@@ -20,12 +20,19 @@ var attachmentView = view[*pb.Attachment]{
 	columns: []Column[*pb.Attachment]{
 		{Header: "HOST", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetHost() }},
 		{Header: "LEVEL", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetLevel() }},
-		{Header: "STATE", Cell: func(_ formatter, a *pb.Attachment) string { return a.GetState() }},
+		{Header: "STATE", Cell: func(_ formatter, a *pb.Attachment) string { return attachmentState(a) }},
 		{Header: "AGE", Cell: func(f formatter, a *pb.Attachment) string { return f.formatAge(a.GetCreatedAt()) }},
 		{Header: "INITIATOR", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return a.GetInitiator() }},
 		{Header: "URL", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return attachmentURL(a) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, a *pb.Attachment) string { return a.GetId() }},
 	},
+}
+
+func attachmentState(a *pb.Attachment) string {
+	if a.GetIncoming() && a.GetState() == string(cairn.RuleActive) {
+		return "incoming"
+	}
+	return a.GetState()
 }
 
 // attachmentURL returns the URL that the host connects to, or "" if the volume is not exported yet.
@@ -113,7 +120,7 @@ func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string,
 func (a *App) newVolumeAttachCmd() *cobra.Command {
 	var target attachTarget
 	var initiator string
-	var readOnly bool
+	var readOnly, isIncoming bool
 	var format attachFormat
 	cmd := a.newCommand(commandSpec{
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
@@ -132,7 +139,8 @@ module nbd or else FUSE. If the server restarts or the volume moves to another n
 restart of this machine, attach the volume again. Volumes over iSCSI need open-iscsi, and wait as long as it is
 configured to.
 
-A volume has one host at a time, unless its type has the extra spec multiattach=true.`,
+A volume has one host at a time, unless its type has the extra spec multiattach=true. With --here --incoming, this machine
+attaches it beside its host, as the target of a live migration. Its first write detaches that host.`,
 		example: `
 cairn volume attach db
 cairn volume attach db --here
@@ -161,10 +169,19 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 				return err
 			}
 			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}
+			if in.Incoming = isIncoming; isIncoming {
+				if !target.isHere {
+					return usagef("--incoming needs --here, because only a local disk can take a volume over at its first write")
+				}
+				if err := r.detachAbandoned(ctx, found.GetShare(), name); err != nil {
+					return err
+				}
+			}
 			return attachVolume(ctx, r, found.GetShare(), in, target.isHere, format)
 		},
 	})
 	target.addFlags(cmd, "connect it as a block device on this machine and print the device path")
+	cmd.Flags().BoolVar(&isIncoming, "incoming", false, "attach it beside another host, which this machine's first write detaches")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
 	format.addFlags(cmd)

@@ -48,6 +48,7 @@ const (
 	stateShared    = 1 << 0
 	stateForwarded = 1 << 1
 	stateCanResume = 1 << 2
+	stateIncoming  = 1 << 3
 )
 
 // State holds Cairn's extra information about an open volume. It is zero for other servers and for
@@ -62,6 +63,9 @@ type State struct {
 	IsForwarded bool
 	// CanResume is set if the server knows the command Resume.
 	CanResume bool
+	// IsIncoming is set if this connection cannot write, because the host has not taken the volume
+	// over.
+	IsIncoming bool
 }
 
 // Client is a connection to an open volume.
@@ -197,7 +201,7 @@ func (c *Client) selectExport(ctx context.Context, name string, secure *tls.Conf
 	if state := infos[infoState]; len(state) > 0 {
 		c.State = State{
 			Verifier: string(state[1:]), IsShared: state[0]&stateShared != 0, IsForwarded: state[0]&stateForwarded != 0,
-			CanResume: state[0]&stateCanResume != 0,
+			CanResume: state[0]&stateCanResume != 0, IsIncoming: state[0]&stateIncoming != 0,
 		}
 	}
 	return c.conn.SetDeadline(time.Time{})

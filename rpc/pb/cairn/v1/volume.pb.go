@@ -50,7 +50,9 @@ type Attachment struct {
 	// The volume's logical sector size in bytes, or 0 if it has no fixed one. Set with connection.
 	SectorSize int64 `protobuf:"varint,11,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
 	// The ID of the attached snapshot; empty if the volume itself is attached.
-	Snapshot      string `protobuf:"bytes,12,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	Snapshot string `protobuf:"bytes,12,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// The host only reads until it takes the volume over; see AttachVolumeRequest.
+	Incoming      bool `protobuf:"varint,13,opt,name=incoming,proto3" json:"incoming,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -167,6 +169,13 @@ func (x *Attachment) GetSnapshot() string {
 		return x.Snapshot
 	}
 	return ""
+}
+
+func (x *Attachment) GetIncoming() bool {
+	if x != nil {
+		return x.Incoming
+	}
+	return false
 }
 
 // Connection has the structure and field names of OpenStack Cinder's connection info, so that
@@ -461,7 +470,15 @@ type AttachVolumeRequest struct {
 	// Enables the host's attachment from ListAttachmentsResponse.fenced again, with its secret, level,
 	// initiator and consumer. Whatever was using it must have been stopped, because it may rely on
 	// lost writes. Without this field, a fenced host gets a new attachment.
-	Reattach      bool `protobuf:"varint,9,opt,name=reattach,proto3" json:"reattach,omitempty"`
+	Reattach bool `protobuf:"varint,9,opt,name=reattach,proto3" json:"reattach,omitempty"`
+	// Attaches the host beside others, as the target of a live migration. It only reads until it
+	// takes the volume over. This needs replays_writes, and has no effect on a volume that has no
+	// other host, or whose type has multiattach.
+	Incoming bool `protobuf:"varint,10,opt,name=incoming,proto3" json:"incoming,omitempty"`
+	// The ID of the host's incoming attachment, which the relay passes before its first write. The
+	// hosts that were attached earlier are detached, and this one can write. Only volume and host
+	// are used with it.
+	TakeOver      string `protobuf:"bytes,11,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -557,6 +574,20 @@ func (x *AttachVolumeRequest) GetReattach() bool {
 		return x.Reattach
 	}
 	return false
+}
+
+func (x *AttachVolumeRequest) GetIncoming() bool {
+	if x != nil {
+		return x.Incoming
+	}
+	return false
+}
+
+func (x *AttachVolumeRequest) GetTakeOver() string {
+	if x != nil {
+		return x.TakeOver
+	}
+	return ""
 }
 
 // AttachVolumeResponse holds the attachment as it is now, most likely still "applying".
@@ -2068,7 +2099,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xd9\x02\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xf5\x02\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -2087,7 +2118,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	" \x01(\tR\bconsumer\x12\x1f\n" +
 	"\vsector_size\x18\v \x01(\x03R\n" +
 	"sectorSize\x12\x1a\n" +
-	"\bsnapshot\x18\f \x01(\tR\bsnapshot\"j\n" +
+	"\bsnapshot\x18\f \x01(\tR\bsnapshot\x12\x1a\n" +
+	"\bincoming\x18\r \x01(\bR\bincoming\"j\n" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
@@ -2129,7 +2161,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\x9e\x02\n" +
+	"\x04_tls\"\xd7\x02\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -2139,7 +2171,10 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\tinitiator\x18\x06 \x01(\tR\tinitiator\x12\x1a\n" +
 	"\bconsumer\x18\a \x01(\tR\bconsumer\x12%\n" +
 	"\x0ereplays_writes\x18\b \x01(\bR\rreplaysWrites\x12\x1a\n" +
-	"\breattach\x18\t \x01(\bR\breattach\"\xc5\x01\n" +
+	"\breattach\x18\t \x01(\bR\breattach\x12\x1a\n" +
+	"\bincoming\x18\n" +
+	" \x01(\bR\bincoming\x12\x1b\n" +
+	"\ttake_over\x18\v \x01(\tR\btakeOver\"\xc5\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/attach"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// attachGuestDisk makes an NBD volume a disk of this machine for a guest that starts or arrives, and
+// returns its device. Unless isIncoming is set, it fails while another host has the volume.
+func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host string, level cairn.AccessLevel, isIncoming bool) (device string, err error) {
+	if err := r.detachAbandoned(ctx, volume, host); err != nil {
+		return "", err
+	}
+	resp, err := r.attachAndWait(ctx, &pb.AttachVolumeRequest{
+		Volume: volume.GetId(), Project: volume.GetProject(), Host: host, Level: string(level), ReplaysWrites: true, Incoming: isIncoming,
+	})
+	if err != nil {
+		return "", err
+	}
+	return r.connectLocalDevice(ctx, resp.GetAttachment())
+}
+
+// detachAbandoned removes an attachment of this machine that a new one must replace: one that is
+// already being removed, or one from before a crash, which a newer host's first write would revoke.
+func (r *runner) detachAbandoned(ctx context.Context, volume *pb.Share, host string) error {
+	resp, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: volume.GetId(), Project: volume.GetProject()})
+	if err != nil {
+		return err
+	}
+	all := resp.GetAttachments()
+	own := slices.IndexFunc(all, func(a *pb.Attachment) bool { return a.GetHost() == host })
+	if own < 0 {
+		return nil
+	}
+	if !cairn.RuleState(all[own].GetState()).Denied() {
+		hasIncomingOther := slices.ContainsFunc(all, func(a *pb.Attachment) bool { return a.GetIncoming() && a.GetHost() != host })
+		if device, err := attach.Find(volume.GetId()); err != nil || device != "" || !hasIncomingOther {
+			return err
+		}
+	}
+	if _, err = r.detachAndWait(ctx, volume, host); errors.Is(err, cairn.ErrNotFound) {
+		return nil
+	}
+	return err
+}
