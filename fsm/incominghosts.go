@@ -25,11 +25,10 @@ func (tx *Tx) orderIncomingHost(to ruleTarget, rule *cairn.AccessRule) error {
 	if tx.Type(to.share.Type).MultiAttach() {
 		return nil
 	}
-	task := tx.Task(to.share.ID)
+	if export := firstRow(scanIndex(tx.running, runningByOwner, ownerKey(to.share.ID)+ownerKey(cairn.TaskExport))); export != nil {
+		return tx.busyError(to.share, export) // A takeover would end its attachment.
+	}
 	for other := range tx.RulesOf(to.share.ID, "") {
-		if task.Running() && task.Subject == string(other.ID) {
-			return tx.busyError(to.share, task) // An import or export must not lose its attachment.
-		}
 		if other.Who != rule.Who {
 			rule.IncomingOrder = max(rule.IncomingOrder, other.IncomingOrder+1)
 		}

@@ -40,6 +40,7 @@ func TestIncomingHostReplacesOnlyEarlierOnes(t *testing.T) {
 		"plain request alone":        {script: first + join("b") + "deny a;" + settle + "allow s-db host b rw", hosts: "b"},
 		"no relay":                   {script: first + "allow s-db host b rw incoming=yes", hosts: "a", err: cairn.ErrNotSupported},
 		"reader":                     {script: first + "allow s-db host b ro id=b replays=yes incoming=yes;" + write("b"), hosts: "a [b]", err: cairn.ErrPrecondition},
+		"during an export":           {script: "export s-db lease=100;" + "allow s-db host b rw replays=yes incoming=yes", hosts: "export-t1", err: cairn.ErrBusy},
 		"power fails before":         {script: first + join("b") + loss, hosts: "a [b]"},
 		"power fails after":          {script: first + join("b") + write("b") + loss, hosts: "b"},
 		"writer cannot replay":       {script: "allow s-db host a rw;" + join("b") + loss},

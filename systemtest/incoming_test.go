@@ -1,0 +1,71 @@
+package systemtest
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// TestIncomingHostTakesVolumeOver migrates a volume from a QEMU on host web1 to this machine.
+func TestIncomingHostTakesVolumeOver(t *testing.T) {
+	withBlockDevices(t, func(t *testing.T) {
+		h := newVolumeHost(startCluster(t, 3))
+		h.mustRun(nil, "volume", "create", "db", "--size", "16MiB", "--type", "mirrored")
+		var source cairnv1.Attachment
+		h.mustRun(&source, "volume", "attach", "db", "--host", "web1")
+		url := source.GetUrls()[0]
+		h.runCLI("volume", "attach", "db", "--here").expectFailure(t, 4, "attached to host web1")
+		defer h.runCLI("volume", "detach", "db", "--here")
+		openIncoming := func() *os.File {
+			attached := h.runCLI("volume", "attach", "db", "--here", "--incoming")
+			device, err := os.OpenFile(strings.TrimSpace(attached.stdout), os.O_RDWR|unix.O_DIRECT|unix.O_SYNC, 0)
+			if err != nil {
+				t.Fatalf("%v: %s", err, attached.stderr)
+			}
+			return device
+		}
+		block, err := unix.Mmap(-1, 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_ANON|unix.MAP_PRIVATE) // aligned
+		h.mustSucceed(err)
+		defer func() { h.mustSucceed(unix.Munmap(block)) }()
+		expectRead := func(device *os.File, want byte) {
+			t.Helper()
+			if _, err := device.ReadAt(block, 0); err != nil || block[0] != want {
+				t.Fatalf("read %d, error %v; want %d", block[0], err, want)
+			}
+		}
+
+		// A migration that fails has only read, and the source continues.
+		device := openIncoming()
+		h.overwriteRange(url, 1, 0, 4096)
+		expectRead(device, 1)
+		h.mustSucceed(errors.Join(device.Sync(), device.Close()))
+		h.mustRun(nil, "volume", "detach", "db", "--here")
+		h.overwriteRange(url, 2, 0, 4096)
+
+		// The first write arrives just after the primary has died.
+		device = openIncoming()
+		defer func() { h.mustSucceed(device.Close()) }()
+		expectRead(device, 2)
+		var volume cairnv1.Share
+		h.mustRun(&volume, "volume", "show", "db")
+		primary := h.Server(volume.GetReplicas()[0].GetNode())
+		h.mustSucceed(primary.Kill())
+		block[0] = 3
+		_, err = device.WriteAt(block, 0)
+		h.mustSucceed(errors.Join(err, h.Revive(t.Context(), primary)))
+
+		if err := h.runWithTimeout("nbdinfo", h.urlWithCA(url)); err == nil {
+			t.Error("the source can still open the volume")
+		}
+		if hosts := h.runCLI("volume", "attachments", "db").stdout; strings.Contains(hosts, "web1") || !strings.Contains(hosts, "active") {
+			t.Errorf("attachments after the takeover:\n%s", hosts)
+		}
+		h.runCLI("volume", "attach", "db", "--host", "web1").expectFailure(t, 4, "its type allows one")
+		expectRead(device, 3)
+	})
+}
