@@ -81,7 +81,7 @@ var layers = map[string][]string{
 	"drivers/tgt":                                 {"", "drivers", "drivers/iscsi", "drivers/tool"},
 	"drivers/samba":                               {"", "drivers", "drivers/fence", "drivers/tool", "drivers/record"},
 	"drivers/samba/smbtest":                       {"", "drivers/samba"},
-	"drivers/ganesha":                             {"", "drivers", "drivers/calls", "drivers/tool", "drivers/record", "drivers/nfs/compound"},
+	"drivers/ganesha":                             {"", "drivers", "drivers/calls", "drivers/tool", "drivers/record", "drivers/nfs/compound", "internal/rawnet"},
 	"replication":                                 {"", "fsm", "actors", "internal/block/mirror", "internal/block/space", "rpc"},
 	"usage":                                       {"", "drivers"},
 	"rpc/attach":                                  {"", "rpc/client", "rpc/pb", "drivers/disk", "drivers/nbd/client", "drivers/record", "drivers/tool", "internal/connector"},

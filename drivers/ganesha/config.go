@@ -48,7 +48,7 @@ func (c Config) renderFile(r *record.Record, served map[string]record.Entry, sec
 		recoveryDir, monitoring, identity = d.RecoveryDir, "Monitoring_Port = 0; ", fmt.Sprintf("\tServer_Owner = %q;\n", d.Owner)
 	}
 	fmt.Fprintf(&out, `
-LOG { Default_Log_Level = EVENT; COMPONENTS { EXPORT = %s; } }
+LOG { Default_Log_Level = EVENT; COMPONENTS { EXPORT = %s; CLIENTID = DEBUG; } }
 NFS_CORE_PARAM { Protocols = 4; NFS_Port = %d; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; %s}
 NFS_KRB5 { %s }
 NFSv4 {
@@ -103,8 +103,8 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry,
 	return nil
 }
 
-// leaseTime returns how long a silent client keeps its locks. Clients renew their lease well within
-// that time.
+// leaseTime returns how long a client keeps its locks without a renewal. An idle client notices a
+// restart only at its next renewal, which must be within the grace period.
 func (c Config) leaseTime() time.Duration { return c.Grace * 2 / 3 }
 
 func (c Config) listenPort() uint16 {

@@ -54,6 +54,8 @@ type Config struct {
 	// Grace is the period after a start in which clients may reclaim their open files, and no other
 	// files can be opened.
 	Grace time.Duration
+	// Absence is how long an unreachable client keeps its locks, if that is longer than its lease.
+	Absence time.Duration
 	// Silence is how long Ganesha may fail health checks before it is killed and restarted.
 	Silence time.Duration
 	// IgnoreSize allows exporting replicas whose pool does not enforce their size. Ganesha does not
@@ -81,7 +83,7 @@ type Dedicated struct {
 
 // DefaultConfig returns the default configuration.
 func DefaultConfig() Config {
-	return Config{Binary: "ganesha.nfsd", Root: "/srv/cairn", Port: nfsPort, Squash: SquashNone, Grace: 15 * time.Second, Silence: time.Minute}
+	return Config{Binary: "ganesha.nfsd", Root: "/srv/cairn", Port: nfsPort, Squash: SquashNone, Grace: 15 * time.Second, Absence: 90 * time.Second, Silence: time.Minute}
 }
 
 // Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps
@@ -130,7 +132,7 @@ func New(config Config) (*Exporter, error) {
 	}
 	e := &Exporter{config: config, file: &configFile{path: config.configPath(), text: text}, state: semaphore.NewWeighted(1), record: known,
 		rejected: make(map[drivers.ExportID]rejection)}
-	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart,
+	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart, newRenewer: config.newLeaseRenewer,
 		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.listenPort()) }}
 	if d := config.Dedicated; d != nil {
 		e.server.recoveryDir, e.server.grace = d.RecoveryDir, config.Grace

@@ -41,6 +41,8 @@ type server struct {
 	silence  time.Duration
 	isSilent atomic.Bool // whether the last ping of the running process failed
 
+	newRenewer func() *leaseRenewer // called for each process
+
 	recoveryDir   string // empty unless the server is dedicated
 	grace         time.Duration
 	hasGraceEnded atomic.Bool
@@ -91,7 +93,11 @@ func (s *server) runProcess(ctx context.Context) error {
 		return s.recordExit(err)
 	}
 	s.hasGraceEnded.Store(false)
-	log := &tool.Lines{Each: s.handleLogLine}
+	renewer := s.newRenewer()
+	log, finishLog, err := openLogPipe(s.handleLogLine, renewer.observe)
+	if err != nil {
+		return s.recordExit(err)
+	}
 	s.updateState(func() {
 		s.errorLines = nil
 		s.wanted, s.inUse = toSet(wanted), toSet(wanted)
@@ -116,6 +122,7 @@ func (s *server) runProcess(ctx context.Context) error {
 		Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
+		finishLog()
 		return s.recordExit(err)
 	}
 	s.updateState(func() { s.process = process })
@@ -127,8 +134,10 @@ func (s *server) runProcess(ctx context.Context) error {
 	var watching sync.WaitGroup
 	watching.Go(func() { s.monitorHealth(watched, process) })
 	watching.Go(func() { s.monitorGrace(watched, process) })
+	watching.Go(func() { renewer.run(watched) })
 	err = process.Wait()
 	unwatch()
+	finishLog()
 	watching.Wait()
 	if err == nil {
 		err = errors.New("exit 0")

@@ -39,9 +39,9 @@ type (
 		InterfaceAndCookie    [3]uint32
 	}
 	diagRequest struct {
-		Family, Protocol, _, _ uint8
-		States                 uint32
-		ID                     socketID
+		Family, Protocol, Extensions, _ uint8
+		States                          uint32
+		ID                              socketID
 	}
 	diagReply struct {
 		Family, State, _, _ uint8
