@@ -144,7 +144,8 @@ func (d vmDisk) qemuOptions(c connector.Connector, tlsDir string) string {
 }
 
 // libvirtXML returns the disk element of a domain. The guest pauses on an I/O error, because
-// libvirt before 9.2 cannot make QEMU wait for an NBD server.
+// libvirt before 9.2 cannot make QEMU wait for an NBD server. No version passes keep-alive, so the
+// guest notices a server that has lost power only if another node resets the connection.
 func (d vmDisk) libvirtXML(source connector.LibvirtSource, target string) string {
 	var out strings.Builder
 	line := func(format string, values ...string) {
