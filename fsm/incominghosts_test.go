@@ -66,3 +66,17 @@ func TestIncomingHostReplacesOnlyEarlierOnes(t *testing.T) {
 		})
 	}
 }
+
+// randomIncomingCommand attaches an incoming host, or lets one take over.
+func (h *history) randomIncomingCommand() Command {
+	rule := h.randomAttachment()
+	rule.ReplaysWrites, rule.IncomingOrder = true, 1
+	if old := h.a.View().RulesOf(rule.Share, ""); h.withProbability(50) {
+		for other := range old {
+			if other.IsIncoming() {
+				return &AllowAccess{Rule: *other, IsTakeover: true}
+			}
+		}
+	}
+	return &AllowAccess{Rule: rule}
+}

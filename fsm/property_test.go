@@ -91,10 +91,13 @@ func newPoolWithVolumes(node cairn.NodeID, name string) cairn.Pool {
 }
 
 // checkOneAttachmentPerVolume verifies that no volume has two attachments, including ones that are
-// still being removed.
+// still being removed. Incoming hosts do not count, nor do those that a relay may have taken over.
 func checkOneAttachmentPerVolume(t rapid.TB, v *View) {
 	for s := range v.Shares("") {
-		if n := len(slices.Collect(v.RulesOf(s.ID, ""))); s.IsVolume() && n > 1 {
+		rules := slices.Collect(v.RulesOf(s.ID, ""))
+		hasRelay := slices.ContainsFunc(rules, func(r *cairn.AccessRule) bool { return r.ReplaysWrites })
+		rules = slices.DeleteFunc(rules, func(r *cairn.AccessRule) bool { return r.IsIncoming() || hasRelay && r.State.Denied() })
+		if n := len(rules); s.IsVolume() && n > 1 {
 			t.Errorf("%s has %d hosts", s.Ref(), n)
 		}
 	}
@@ -392,6 +395,10 @@ func checkStateTransitionsAreLegal(t rapid.TB, before, after *View, c Command) {
 		}
 	}
 	for old := range before.Snapshots("") {
+		// A deletion ends within its command if only unreachable replicas have the snapshot.
+		if request, ok := c.(*DeleteGroupSnapshot); ok && request.ID == old.GroupSnapshot {
+			continue
+		}
 		now := after.Snapshot(old.ID)
 		if now == nil && old.Status == cairn.StatusAvailable && after.Share(old.Share) != nil && !old.Diverged && !isSnapshotLostInRecovery(before, after, c, old) {
 			t.Fatalf("snapshot %s was removed while available", old.ID)

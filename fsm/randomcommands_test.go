@@ -52,6 +52,9 @@ func (h *history) randomCommand() Command {
 		return h.randomReplicationCommand()
 	}
 	if h.withProbability(15) {
+		if h.a.View().hasVersion(IncomingHostsVersion) && h.withProbability(40) {
+			return h.randomIncomingCommand()
+		}
 		return &AllowAccess{Rule: h.randomAttachment()}
 	}
 	if h.withProbability(15) {
