@@ -147,11 +147,18 @@ func (c *ChangeMirrors) apply(tx *Tx) (string, error) {
 // setStates admits and ejects standbys. It admits first, so that a new snapshot keeps waiting for
 // every member.
 func (c *ChangeMirrors) setStates(tx *Tx, share *cairn.Share) {
+	isAnyAdmitted := false
 	for _, id := range c.Mirrors {
 		if r := tx.Replica(id); r.State != cairn.ReplicaInSync {
 			tx.emitEvent("replica.in_sync", share.Project, r.Ref(), share.Name, tx.poolLabelByID(r.Pool))
-			tx.setStandbySyncState(share, r, cairn.ReplicaInSync)
+			tx.putStandbySyncState(r, cairn.ReplicaInSync)
+			if isAnyAdmitted = true; !tx.hasVersion(jointAdmissionVersion) {
+				tx.updateSnapshotStatuses(share)
+			}
 		}
+	}
+	if isAnyAdmitted && tx.hasVersion(jointAdmissionVersion) {
+		tx.updateSnapshotStatuses(share)
 	}
 	for _, r := range slices.Collect(tx.ReplicasOf(share.ID)) {
 		if r.State == cairn.ReplicaInSync && !slices.Contains(c.Mirrors, r.ID) {

@@ -224,3 +224,15 @@ func TestStoredTermNeedsEnoughMembers(t *testing.T) {
 		})
 	}
 }
+
+func TestSnapshotWaitsForAllMirrorsOfOneAdmission(t *testing.T) {
+	v, err := runMirroredScript(t, `create-snapshot s-db two; mirrors r-db
+report r-db present p-one:present p-two:present; report r-db-2 present p-one:present p-two:present
+mirrors r-db members=r-db-2,r-db-3`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if status := v.Snapshot("p-two").Status; status != cairn.StatusCreating {
+		t.Errorf("the snapshot is %s, although a member lacks it", status)
+	}
+}

@@ -107,13 +107,17 @@ func (tx *Tx) updateStandbySyncState(id cairn.ReplicaID, inSync bool) {
 // setStandbySyncState sets the sync state of a standby, and recomputes the snapshot statuses that
 // depend on it.
 func (tx *Tx) setStandbySyncState(share *cairn.Share, old *cairn.Replica, state cairn.ReplicaState) {
+	tx.putStandbySyncState(old, state)
+	tx.updateSnapshotStatuses(share)
+}
+
+func (tx *Tx) putStandbySyncState(old *cairn.Replica, state cairn.ReplicaState) {
 	row := *old
 	row.State, row.WasInSyncIn = state, 0
 	if state == cairn.ReplicaOutOfSync && old.State != state {
 		row.OutOfSyncAt = tx.healthConditionStartTime()
 	}
 	putRow(tx, tx.replicas, &row)
-	tx.updateSnapshotStatuses(share)
 }
 
 // canBeInSync reports whether an up-to-date standby may count as in sync. It must be present,

@@ -105,4 +105,5 @@ const (
 
 	DataSectorSizeVersion = 11 // a restore or an import can choose the sector size of its volume
 	failingStandbyVersion = 11 // a share enters the recycle bin although a standby has a fault
+	jointAdmissionVersion = 11 // a new snapshot waits for all mirrors that one command admits
 )
