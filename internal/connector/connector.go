@@ -58,6 +58,8 @@ type Initiator interface {
 	Find(volume cairn.ShareID) (device string, err error)
 	// Disconnect flushes and removes the devices of a volume, if this machine has any.
 	Disconnect(ctx context.Context, volume cairn.ShareID) error
+	// Abort is like Disconnect, but removes devices that are in use, and fails their requests.
+	Abort(ctx context.Context, volume cairn.ShareID) error
 }
 
 // Disk is an attachment as a disk of a virtual machine.

@@ -3,6 +3,7 @@ package connector
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"strings"
 
@@ -37,6 +38,16 @@ func (openISCSI) Disconnect(ctx context.Context, volume cairn.ShareID) error {
 		}
 	}
 	return nil
+}
+
+func (openISCSI) Abort(ctx context.Context, volume cairn.ShareID) (err error) {
+	for _, target := range iscsi.TargetsOf(volume) {
+		device, findErr := disk.Session(target, iscsi.LUN)
+		if err = errors.Join(err, findErr); device != "" {
+			err = errors.Join(err, disk.Logout(ctx, target))
+		}
+	}
+	return err
 }
 
 func logOut(ctx context.Context, target string) error {

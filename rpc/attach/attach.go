@@ -142,8 +142,8 @@ func Refresh(volume, device string) error {
 	return disk.Rescan(device)
 }
 
-// Disconnect flushes and removes the device of a volume, if this machine has one. It returns
-// cairn.ErrInUse while the device is mounted.
+// Disconnect flushes and removes the device of a volume, if this machine has one, with its link and
+// its unit. It returns cairn.ErrInUse while the device is mounted.
 func Disconnect(ctx context.Context, volume string) error {
 	relay, err := readRecord(volume)
 	if err != nil {
@@ -170,7 +170,7 @@ func Disconnect(ctx context.Context, volume string) error {
 			return err
 		}
 	}
-	return removeLink(volume)
+	return errors.Join(removeUnit(ctx, volume), removeLink(volume))
 }
 
 // removeDevice removes a device that is not in use, without a flush, and waits until its relay has

@@ -105,6 +105,9 @@ func suites(t *tree) []suite {
 		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
 		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},
 		{check: check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, own: []string{"bench", "docs/performance.md"}, uses: binary},
+		{check: check{name: "reboots", args: []string{"reboots-test"}, prepare: "lab", retry: retryAll, isScript: true}, shards: 2, own: []string{
+			"rpc/attach", "deploy/lab/reboots", "deploy/lab/reboots-guest",
+		}, uses: []string{server, "deploy/lab/image", "deploy/packages/cairn.service"}},
 		debSuite("bookworm"), debSuite("trixie"), debSuite("mixed"),
 		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
 			"deploy/kubernetes", "rpc/csi", "docs/kubernetes.md",

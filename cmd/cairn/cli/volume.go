@@ -122,6 +122,7 @@ func (a *App) newVolumeAttachCmd() *cobra.Command {
 	var initiator string
 	var readOnly, isIncoming bool
 	var format attachFormat
+	var disk attach.Options
 	cmd := a.newCommand(commandSpec{
 		use: "attach", args: []arg{volumeArg}, short: "Attach a volume to a host and print its URL",
 		long: `Attach a volume to a host as a disk. When the volume is served, the command prints the URL that the host connects to.
@@ -135,8 +136,8 @@ the names that Cinder uses.
 attach-device. Protect them like the URL. A guest survives a failover only if the volume is synchronous and has a service address.
 
 --here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
-module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. After a
-restart of this machine, attach the volume again. Volumes over iSCSI need open-iscsi, and wait as long as it is
+module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. With
+--permanent, each boot connects the disk again until you detach it; that needs systemd. Volumes over iSCSI need open-iscsi, and wait as long as it is
 configured to.
 
 A volume has one host at a time, unless its type has the extra spec multiattach=true. With --here --incoming, this machine
@@ -144,12 +145,16 @@ attaches it beside its host, as the target of a live migration. Its first write 
 		example: `
 cairn volume attach db
 cairn volume attach db --here
+cairn volume attach db --here --permanent
 cairn volume attach db --host web1 --read-only
 cairn volume attach db --format libvirt > db.xml
 cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if err := format.check(r, target.isHere); err != nil {
+				return err
+			}
+			if err := r.setDiskOptions(disk, target.isHere, isIncoming); err != nil {
 				return err
 			}
 			name, err := target.resolve(a)
@@ -185,6 +190,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
 	format.addFlags(cmd)
+	addDiskFlags(cmd, &disk)
 	return cmd
 }
 

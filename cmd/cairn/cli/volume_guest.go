@@ -22,6 +22,7 @@ func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host str
 	if err != nil {
 		return "", err
 	}
+	r.flags.disk.IsForGuest = true
 	return r.connectLocalDevice(ctx, resp.GetAttachment())
 }
 

@@ -46,12 +46,12 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 		if ctx.Err() != nil {
 			return
 		}
-		if err := supervisor.notify("READY=1"); err != nil {
+		if err := supervisor.Notify("READY=1"); err != nil {
 			n.logger.Warn("cannot notify the supervisor that the server is ready", "error", err)
 		}
 	})
 	background.Go(func() { supervisor.runWatchdog(ctx, func() { n.member.View() }) })
-	context.AfterFunc(ctx, func() { _ = supervisor.notify("STOPPING=1") })
+	context.AfterFunc(ctx, func() { _ = supervisor.Notify("STOPPING=1") })
 	background.Go(func() {
 		for {
 			select {
@@ -97,7 +97,8 @@ func SupervisorFromEnv(getenv func(string) string) Supervisor {
 	return s
 }
 
-func (s Supervisor) notify(state string) error {
+// Notify sends a message of sd_notify(3), if there is a supervisor.
+func (s Supervisor) Notify(state string) error {
 	if s.Socket == "" {
 		return nil
 	}
@@ -126,7 +127,7 @@ func (s Supervisor) runWatchdog(ctx context.Context, probe func()) {
 	defer ticker.Stop()
 	for {
 		probe()
-		_ = s.notify("WATCHDOG=1") // On failure, the next notification may succeed.
+		_ = s.Notify("WATCHDOG=1") // On failure, the next notification may succeed.
 		select {
 		case <-ticker.C:
 		case <-ctx.Done():

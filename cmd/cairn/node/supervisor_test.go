@@ -51,7 +51,7 @@ func TestWatchdogNotificationsStopWhenServerHangs(t *testing.T) {
 			t.Errorf("received %q", text)
 		}
 	}
-	if err := s.notify("READY=1"); err != nil {
+	if err := s.Notify("READY=1"); err != nil {
 		t.Error(err)
 	}
 	if text := receive(); text != "READY=1" {
@@ -64,7 +64,7 @@ func TestWatchdogNotificationsStopWhenServerHangs(t *testing.T) {
 	if s := SupervisorFromEnv(func(name string) string { return env[name] }); s.Watchdog != 0 {
 		t.Errorf("Watchdog = %v, want 0 because WATCHDOG_PID names another process", s.Watchdog)
 	}
-	if err := (Supervisor{}).notify("READY=1"); err != nil {
+	if err := (Supervisor{}).Notify("READY=1"); err != nil {
 		t.Errorf("without a supervisor: %v", err)
 	}
 }
