@@ -159,6 +159,16 @@ func Disconnect(ctx context.Context, volume string) error {
 			return err
 		}
 	}
+	return DisconnectWithoutFlush(ctx, volume)
+}
+
+// DisconnectWithoutFlush is like Disconnect, but does not wait for the server of an NBD volume.
+// Writes that the device's user has not flushed may be lost, as in a power failure.
+func DisconnectWithoutFlush(ctx context.Context, volume string) error {
+	device, err := disk.Find(volume)
+	if err != nil {
+		return err
+	}
 	if err := removeDevice(ctx, volume, device, false); err != nil {
 		return err
 	}

@@ -89,19 +89,24 @@ cairn snapshot attach --here has created, unless it is in use.
 					return err
 				}
 			}
-			in, ref := &pb.DetachSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: snapshot.GetId(), Host: host}, snapshotRef(snapshot)
-			resp, err := r.DetachSnapshot(ctx, in)
+			resp, err := r.detachSnapshotAndWait(ctx, snapshot, host)
 			if err != nil {
 				return err
 			}
-			if err := r.waitForOperation(ctx, ref, in, resp); err != nil {
-				return err
-			}
-			return r.printDetached(ref, host, resp)
+			return r.printDetached(snapshotRef(snapshot), host, resp)
 		},
 	})
 	from.addFlags(cmd, "disconnect its device on this machine first")
 	return cmd
+}
+
+func (r *runner) detachSnapshotAndWait(ctx context.Context, snapshot *pb.Snapshot, host string) (*pb.DetachSnapshotResponse, error) {
+	in := &pb.DetachSnapshotRequest{Mutation: r.newMutationOptions(), Snapshot: snapshot.GetId(), Host: host}
+	resp, err := r.DetachSnapshot(ctx, in)
+	if err != nil {
+		return nil, err
+	}
+	return resp, r.waitForOperation(ctx, snapshotRef(snapshot), in, resp)
 }
 
 func (a *App) newSnapshotAttachmentsCmd() *cobra.Command {

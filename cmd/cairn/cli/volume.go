@@ -85,7 +85,7 @@ address-range), which a project's members may do, too. "none" removes the addres
 thin pool if it has one. Elsewhere it is a directory in the root of the pool with a single file named disk: a raw image.`),
 		withHelp(a.newShareUnmanageCmd(n), `Stop managing a volume and keep its data on the pool. cairn volume manage imports it again. The command refuses if the
 volume is attached or has snapshots.`),
-		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeReattachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeReleaseCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd())
+		a.newVolumeAttachCmd(), a.newVolumeDetachCmd(), a.newVolumeReattachCmd(), a.newVolumeAttachmentsCmd(), a.newVolumeReleaseCmd(), a.newVolumeImportCmd(), a.newVolumeExportCmd(), a.newVolumeScrubCmd(), a.newVolumeDiskCmd(), a.newVolumeLibvirtHookCmd())
 }
 
 // resolveHost returns the given host name, or this machine's name if none is given.
@@ -134,6 +134,7 @@ the names that Cinder uses.
 
 --format qemu prints options for QEMU's command line instead of the URL, and --format libvirt a disk element for virsh
 attach-device. Protect them like the URL. A guest survives a failover only if the volume is synchronous and has a service address.
+With --here, --format libvirt prints an element for the local device instead. It has no secret, and needs no service address.
 
 --here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
 module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. With
@@ -226,7 +227,7 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 	r.printNotes(ref, resp.GetNotes())
 	if format.name != attachAsURL {
 		r.warnAboutPartialSector(shareRef(volume), volume.GetSize())
-		if resp.GetServiceAddress() == "" && len(resp.GetNotes()) == 0 {
+		if !here && resp.GetServiceAddress() == "" && len(resp.GetNotes()) == 0 {
 			r.warnAboutGuestFailover(volume)
 		}
 	}
@@ -244,12 +245,13 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 func (r *runner) printAttachment(ctx context.Context, ref string, attachment *pb.Attachment, here bool, format attachFormat, listing string) (err error) {
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
+		r.flags.disk.IsForGuest = r.flags.disk.IsForGuest || format.name == attachAsLibvirt
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
 			return err
 		}
 	}
 	if format.name != attachAsURL && url != "" {
-		if url, err = format.render(r, attachment); err != nil {
+		if url, err = format.render(r, attachment, here); err != nil {
 			return err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/connector"
+	"github.com/cairn-storage/cairn/rpc/attach"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -46,7 +47,7 @@ func (f attachFormat) check(r *runner, here bool) error {
 	switch {
 	case f.name != attachAsURL && f.name != attachAsQEMU && f.name != attachAsLibvirt:
 		return usagef("--format %q: want url, qemu or libvirt", f.name)
-	case f.name != attachAsURL && here:
+	case f.name == attachAsQEMU && here:
 		return usagef("--format %s: cannot be combined with --here, which prints a device path", f.name)
 	case f.name != attachAsURL && r.flags.output.style != "table":
 		return usagef("--format %s: cannot be combined with -o %s; use one of them", f.name, r.flags.output.style)
@@ -97,12 +98,15 @@ type vmDisk struct{ connector.Disk }
 func (d vmDisk) isReadOnly() bool { return d.GetAccessMode() == string(cairn.AccessRO) }
 
 // render returns the attachment for QEMU or libvirt, and notes what else its host needs.
-func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
+func (f attachFormat) render(r *runner, a *pb.Attachment, here bool) (string, error) {
 	c, err := connector.For(a)
 	if err != nil {
 		return "", err
 	}
 	d := vmDisk{connector.Disk{ConnectionData: a.GetConnection().GetData(), Attachment: a}}
+	if here {
+		return d.libvirtXML("block", fmt.Sprintf("  <source dev='%s'/>\n", attach.StablePath(cmp.Or(a.GetSnapshot(), a.GetVolume()))), f.target), nil
+	}
 	if d.Host, d.Port, err = net.SplitHostPort(d.GetTargetPortal()); err != nil {
 		return "", fmt.Errorf("attachment %s: address of the server: %w", a.GetId(), err)
 	}
@@ -120,7 +124,7 @@ func (f attachFormat) render(r *runner, a *pb.Attachment) (string, error) {
 	if source.Needs != "" {
 		r.notef("host %s needs %s", a.GetHost(), source.Needs)
 	}
-	return d.libvirtXML(source, f.target), nil
+	return d.libvirtXML("network", d.libvirtNetworkSource(source), f.target), nil
 }
 
 // qemuOptions returns the options for QEMU's command line, one on each line.
@@ -143,34 +147,36 @@ func (d vmDisk) qemuOptions(c connector.Connector, tlsDir string) string {
 	return fmt.Sprintf("%s-blockdev %s,discard=unmap,node-name=%s\n-device %s", object, blockdev, id, device)
 }
 
-// libvirtXML returns the disk element of a domain. The guest pauses on an I/O error, because
-// libvirt before 9.2 cannot make QEMU wait for an NBD server. No version passes keep-alive, so the
-// guest notices a server that has lost power only if another node resets the connection.
-func (d vmDisk) libvirtXML(source connector.LibvirtSource, target string) string {
+func escapeXML(text string) string {
 	var out strings.Builder
-	line := func(format string, values ...string) {
-		escaped := make([]any, len(values))
-		for i, value := range values {
-			var text strings.Builder
-			xml.Escape(&text, []byte(value))
-			escaped[i] = text.String()
-		}
-		fmt.Fprintf(&out, format+"\n", escaped...)
-	}
-	line("<disk type='network' device='disk'>")
-	line("  <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop' rerror_policy='stop'/>")
+	xml.Escape(&out, []byte(text))
+	return out.String()
+}
+
+func (d vmDisk) libvirtNetworkSource(source connector.LibvirtSource) string {
+	var out strings.Builder
 	fmt.Fprintf(&out, "  <source %s>\n", source.Attributes)
 	for _, child := range source.Children {
 		fmt.Fprintf(&out, "    %s\n", child)
 	}
-	line("    <host name='%s' port='%s'/>", d.Host, d.Port)
-	line("  </source>")
-	line("  <target dev='%s' bus='virtio'/>", target)
+	fmt.Fprintf(&out, "    <host name='%s' port='%s'/>\n  </source>\n", escapeXML(d.Host), escapeXML(d.Port))
+	return out.String()
+}
+
+// libvirtXML returns the disk element of a domain. The guest pauses on an I/O error: its host was
+// detached, or libvirt before 9.2 cannot make QEMU wait for an NBD server. No version passes
+// keep-alive, so QEMU notices an NBD server that has lost power only if another node resets the
+// connection.
+func (d vmDisk) libvirtXML(kind, source, target string) string {
+	var out strings.Builder
+	fmt.Fprintf(&out, "<disk type='%s' device='disk'>\n", kind)
+	out.WriteString("  <driver name='qemu' type='raw' cache='none' discard='unmap' error_policy='stop' rerror_policy='stop'/>\n")
+	fmt.Fprintf(&out, "%s  <target dev='%s' bus='virtio'/>\n", source, escapeXML(target))
 	if size := d.Attachment.GetSectorSize(); size != 0 {
-		line("  <blockio logical_block_size='%[1]s' physical_block_size='%[1]s'/>", fmt.Sprint(size))
+		fmt.Fprintf(&out, "  <blockio logical_block_size='%[1]d' physical_block_size='%[1]d'/>\n", size)
 	}
 	if d.isReadOnly() {
-		line("  <readonly/>")
+		out.WriteString("  <readonly/>\n")
 	}
 	return out.String() + "</disk>"
 }

@@ -32,7 +32,7 @@ func TestWarningAboutUnservedAddress(t *testing.T) {
 func TestAttachFormatsRejectUnknownProtocol(t *testing.T) {
 	attachment := &pb.Attachment{Connection: &pb.Connection{DriverVolumeType: "aoe", Data: &pb.ConnectionData{TargetPortal: "127.0.0.1:1"}}}
 	for _, name := range []string{attachAsQEMU, attachAsLibvirt} {
-		if text, err := (attachFormat{name: name}).render(&runner{}, attachment); !errors.Is(err, cairn.ErrNotSupported) {
+		if text, err := (attachFormat{name: name}).render(&runner{}, attachment, false); !errors.Is(err, cairn.ErrNotSupported) {
 			t.Errorf("--format %s: got %q, %v; want an error about the protocol", name, text, err)
 		}
 	}

@@ -1,0 +1,254 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/libvirt"
+	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/rpc/attach"
+	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// How long the libvirt hook waits for the cluster. libvirt blocks other commands meanwhile.
+const (
+	guestBootTimeout    = 10 * time.Minute // from the first start after a boot
+	guestStartTimeout   = time.Minute
+	guestReleaseTimeout = 30 * time.Second
+)
+
+// libvirtHook is one call of libvirt's hook. See cmd/cairn/internal/libvirt/DESIGN.md.
+type libvirtHook struct {
+	*runner
+	local    libvirt.Host
+	guest    libvirt.Guest
+	hostName string
+	isSaved  bool
+}
+
+func (a *App) newVolumeLibvirtHookCmd() *cobra.Command {
+	cmd := a.newCommand(commandSpec{
+		use: "libvirt-hook", args: []arg{{name: "OPERATION"}}, short: "Attach or detach the disks of the guest whose XML is on stdin", features: withWait,
+		run: func(ctx context.Context, r *runner, args []string) error { return r.runLibvirtHook(ctx, args[0]) },
+	})
+	cmd.Hidden = true
+	return cmd
+}
+
+func (r *runner) runLibvirtHook(ctx context.Context, operation string) error {
+	definition, err := io.ReadAll(r.Stdin)
+	if err != nil {
+		return fmt.Errorf("definition of the guest: %w", err)
+	}
+	h := &libvirtHook{runner: r}
+	r.flags.disk.IsForGuest = true
+	if h.guest, err = libvirt.ParseGuest(definition); err != nil && (operation != "release" || h.guest.Name == "") {
+		return err
+	}
+	if h.hostName, err = r.resolveHost(""); err != nil {
+		return err
+	}
+	if h.local, err = libvirt.OpenHost("/"); err != nil {
+		return err
+	}
+	if h.isSaved, err = h.local.IsSaved(h.guest.Name); err != nil {
+		return err
+	}
+	switch operation {
+	case "migrate":
+		return h.local.ExpectMigration(h.guest.Name)
+	case "prepare":
+		return h.prepare(ctx, definition)
+	case "started":
+		return h.local.Unclaim(h.guest.Name)
+	case "release":
+		return h.release(ctx)
+	}
+	return usagef("operation %q: want migrate, prepare, started or release", operation)
+}
+
+// prepare does not undo a partial result, because libvirt calls release after a failure.
+func (h *libvirtHook) prepare(ctx context.Context, definition []byte) error {
+	isIncoming, err := h.local.TakeMigration(h.guest.Name, h.Now())
+	if err != nil {
+		return err
+	}
+	first, err := h.local.FirstStart()
+	if err != nil {
+		return err
+	}
+	timeout := guestStartTimeout
+	if !isIncoming {
+		timeout = max(timeout, guestBootTimeout-max(0, h.Now().Sub(first)))
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	if err := h.local.Claim(h.guest.Name, definition); err != nil {
+		return err
+	}
+	for _, d := range h.guest.Disks {
+		err := h.local.WithLock(ctx, d.ID, func() error {
+			if err := h.checkLocalUsers(d); err != nil {
+				return err
+			}
+			return retryUntilServed(ctx, func() error { return h.attachDisk(ctx, d, isIncoming) })
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkLocalUsers rejects a disk that this host uses in another way, because it has one attachment.
+func (h *libvirtHook) checkLocalUsers(d libvirt.Disk) error {
+	other, use, err := h.local.FindOtherUser(h.guest.Name, d.ID)
+	if err != nil {
+		return err
+	}
+	if other != "" && (use.IsReadOnly != d.IsReadOnly || use.IsExclusive() || d.IsExclusive()) {
+		return preconditionf("disk %s: guest %s uses it on this host; stop that guest, or make the disk read-only or shareable in both", attach.StablePath(d.ID), other)
+	}
+	device, err := attach.Find(d.ID)
+	if err != nil || device == "" {
+		return err
+	}
+	if err = disk.CheckUnused(device); errors.Is(err, cairn.ErrInUse) {
+		return preconditionf("disk %s: is mounted or otherwise in use on this host; see: lsblk %s", attach.StablePath(d.ID), device)
+	}
+	return err
+}
+
+// findDisk returns the volume or the snapshot that has an ID.
+func (h *libvirtHook) findDisk(ctx context.Context, id string) (*pb.Share, *pb.Snapshot, error) {
+	found, err := h.GetShare(ctx, &pb.GetShareRequest{Share: volumes.withKindPrefix(id)})
+	if !errors.Is(err, cairn.ErrNotFound) {
+		return found.GetShare(), nil, err
+	}
+	snapshot, err := h.GetSnapshot(ctx, &pb.GetSnapshotRequest{Snapshot: id})
+	if errors.Is(err, cairn.ErrNotFound) {
+		text := fmt.Sprintf("disk %s: the user of %s finds no volume or snapshot with that ID; check the ID, and the user's projects", attach.StablePath(id), h.flags.config)
+		err = &messageError{text, cairn.ErrNotFound}
+	}
+	return nil, snapshot.GetSnapshot(), err
+}
+
+func (h *libvirtHook) attachDisk(ctx context.Context, d libvirt.Disk, isIncoming bool) error {
+	volume, snapshot, err := h.findDisk(ctx, d.ID)
+	switch {
+	case err != nil:
+		return err
+	case snapshot == nil:
+		return h.attachVolume(ctx, volume, d, isIncoming && (d.IsReadOnly || !d.IsShareable))
+	case !d.IsReadOnly:
+		return preconditionf("%s: cannot be written; add <readonly/> to the guest's disk", snapshotRef(snapshot))
+	}
+	attachment, err := h.attachSnapshotAndWait(ctx, snapshot, h.hostName, true)
+	if err == nil {
+		_, err = h.connectLocalDevice(ctx, attachment)
+	}
+	return err
+}
+
+func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libvirt.Disk, isIncoming bool) error {
+	if cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
+		return preconditionf("%s: is served over %s; the libvirt hook needs a volume over NBD", shareRef(volume), volume.GetProtocol())
+	}
+	resp, err := h.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: d.ID, Project: volume.GetProject()})
+	if err != nil {
+		return err
+	}
+	current := slices.DeleteFunc(resp.GetAttachments(), func(a *pb.Attachment) bool { return cairn.RuleState(a.GetState()).Denied() })
+	isOwn := func(a *pb.Attachment) bool { return a.GetHost() == h.hostName }
+	if h.isSaved && d.IsExclusive() && !slices.ContainsFunc(current, isOwn) {
+		return preconditionf("%s: was detached after guest %s was saved, so its saved memory may not match the disk; discard that: virsh managedsave-remove %s",
+			shareRef(volume), h.guest.Name, shellQuote(h.guest.Name))
+	}
+	others := slices.DeleteFunc(current, isOwn)
+	for _, other := range others {
+		// A type with multiattach would admit a second writer.
+		if d.IsExclusive() && !isIncoming && other.GetLevel() == string(cairn.AccessRW) {
+			return newHeldError(volume, other.GetHost())
+		}
+	}
+	level := cairn.AccessRW
+	if d.IsReadOnly {
+		level = cairn.AccessRO
+	}
+	_, err = h.attachGuestDisk(ctx, volume, h.hostName, level, isIncoming)
+	switch {
+	case !errors.Is(err, cairn.ErrInUse) || len(others) == 0 || isIncoming:
+		return err
+	case d.IsExclusive():
+		return newHeldError(volume, others[0].GetHost())
+	}
+	return fmt.Errorf("a disk for several hosts needs a type with multiattach=true: %w", newHeldError(volume, others[0].GetHost()))
+}
+
+func newHeldError(volume *pb.Share, host string) error {
+	return preconditionf("%s: is attached to host %s; only if that host is dead or does not run the guest, run: cairn volume detach %s --host %s --project %s",
+		shareRef(volume), host, volume.GetName(), host, volume.GetProject())
+}
+
+// release continues after an error, so that one disk does not keep the others attached.
+func (h *libvirtHook) release(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, guestReleaseTimeout)
+	defer cancel()
+	failure := h.local.Unclaim(h.guest.Name)
+	for _, d := range h.guest.Disks {
+		failure = errors.Join(failure, h.local.WithLock(ctx, d.ID, func() error {
+			if other, _, err := h.local.FindOtherUser(h.guest.Name, d.ID); err != nil || other != "" {
+				return err
+			}
+			// QEMU has flushed. Another flush would block libvirt while the cluster is down.
+			if err := attach.DisconnectWithoutFlush(ctx, d.ID); err != nil || h.isSaved && d.IsExclusive() {
+				return err
+			}
+			return retryUntilServed(ctx, func() error { return h.detachDisk(ctx, d.ID) })
+		}))
+	}
+	return failure
+}
+
+func (h *libvirtHook) detachDisk(ctx context.Context, id string) error {
+	volume, snapshot, err := h.findDisk(ctx, id)
+	switch {
+	case snapshot != nil:
+		_, err = h.detachSnapshotAndWait(ctx, snapshot, h.hostName)
+	case volume != nil:
+		_, err = h.detachAndWait(ctx, volume, h.hostName)
+	}
+	if errors.Is(err, cairn.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// retryUntilServed repeats an idempotent step while the cluster starts, fails over, or is still
+// removing an attachment.
+func retryUntilServed(ctx context.Context, step func() error) error {
+	transient := []error{errs.ErrNoServer, cairn.ErrUnavailable, cairn.ErrTimeout, cairn.ErrUnknownOutcome, cairn.ErrBusy, cairn.ErrInUse, context.DeadlineExceeded}
+	var last error
+	for {
+		err := step()
+		if !slices.ContainsFunc(transient, func(one error) bool { return errors.Is(err, one) }) {
+			return err
+		}
+		if last == nil || ctx.Err() == nil { // An interrupted attempt reports only the deadline.
+			last = err
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return last
+		}
+	}
+}
