@@ -104,8 +104,7 @@ func (s *iscsiHost) attachVolume() (device string) {
 	return device
 }
 
-// setRecoveryTimeout sets how long iSCSI requests wait for a new session. The default is two
-// minutes.
+// setRecoveryTimeout sets how long iSCSI requests wait for a new session, instead of forever.
 func (s *iscsiHost) setRecoveryTimeout(seconds int) {
 	s.Helper()
 	sessions, err := filepath.Glob("/sys/class/iscsi_session/session*/recovery_tmo")

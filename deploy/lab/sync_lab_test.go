@@ -32,7 +32,6 @@ const trimmedText = "trimmed\n"
 func TestLabSyncVolumes(t *testing.T) {
 	s := newSyncLAN(t)
 	volumes := []*syncVolume{s.createSyncVolume("nbd", "10.77.0.201", 40), s.createSyncVolume("iscsi", serviceAddress, 44)}
-	(&iscsiHost{lan: s}).setRecoveryTimeout(900)
 	qemu := s.startQEMU("nbd")
 	forEach := func(do func(*syncVolume)) {
 		for _, v := range volumes {
@@ -74,7 +73,6 @@ func TestLabISCSIRetype(t *testing.T) {
 	s.runCLI("volume", "create", "iscsi", "--size", "32MiB", "--proto", "iscsi", "--timeout", "5m")
 	v := &syncVolume{lan: s, name: "iscsi"}
 	v.mountAndStartSQLite()
-	(&iscsiHost{lan: s}).setRecoveryTimeout(900)
 	for _, volumeType := range []string{"mirrored", "volume"} {
 		commitDuring([]*syncVolume{v}, func() {
 			s.runCLI("volume", "set", v.name, "--type", volumeType, "--timeout", "5m")

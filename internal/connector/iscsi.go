@@ -55,7 +55,11 @@ func logOut(ctx context.Context, target string) error {
 	if err != nil || device == "" {
 		return err
 	}
-	if err := disk.Settle(device); err != nil {
+	d, err := disk.FindISCSIDevice(device)
+	if err == nil {
+		err = d.Settle(ctx)
+	}
+	if err != nil && !errors.Is(err, cairn.ErrNotFound) {
 		return err
 	}
 	return disk.Logout(ctx, target)

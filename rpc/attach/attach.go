@@ -35,7 +35,7 @@ const exitTimeout = 10 * time.Second
 //
 // An NBD device needs a relay process that outlives the caller. Connect starts it by running this
 // executable with relayArgs. That process must run [Relay.Serve] for the attachment, and print the
-// device path as its first line.
+// device path as its first line. For an iSCSI device, that process makes requests outlast an outage.
 func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string) (device string, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -65,7 +65,10 @@ func connect(ctx context.Context, attachment *pb.Attachment, prepare func() erro
 			if err := prepare(); err != nil {
 				return "", err
 			}
-			return c.Initiator.Connect(ctx, attachment.GetConnection().GetData())
+			if device, err = c.Initiator.Connect(ctx, attachment.GetConnection().GetData()); err == nil {
+				_, err = start() // The process only monitors such a device.
+			}
+			return device, err
 		}
 	}
 	if device, err = findRelayed(ctx, cmp.Or(attachment.GetSnapshot(), attachment.GetVolume()), attachment.GetId()); err != nil {

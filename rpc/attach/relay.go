@@ -58,12 +58,18 @@ type Relay struct {
 }
 
 // Serve creates the device or resumes the existing one. It returns nil when the device is
-// disconnected, and cairn.ErrNotFound when the attachment has been removed.
+// disconnected, and cairn.ErrNotFound when the attachment has been removed. If the volume has an
+// iSCSI device, Serve only monitors it.
 func (r *Relay) Serve(ctx context.Context) error {
 	if err := r.reloadConfig(); err != nil {
 		return err
 	}
 	defer func() { _ = r.cluster.Load().Close() }()
+	if device, err := findISCSI(r.Volume); err != nil {
+		return err
+	} else if device != "" {
+		return r.monitorISCSI(ctx, device)
+	}
 	refresh := make(chan os.Signal, 1)
 	signal.Notify(refresh, refreshSignal)
 	defer signal.Stop(refresh)

@@ -83,10 +83,7 @@ func (s *Service) serve(ctx context.Context) error {
 		giveUp.Stop()
 		return s.publish(device)
 	}
-	if device == "" {
-		return s.Relay.Serve(ctx)
-	}
-	if err := s.Relay.Ready(device); err != nil {
+	if err := s.Relay.Serve(ctx); err != nil || device == "" {
 		return err
 	}
 	<-ctx.Done()
