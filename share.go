@@ -118,6 +118,8 @@ type Share struct {
 type Incomplete struct {
 	Task  TaskKind
 	Since int64
+	// Snapshot has the data from before the task, or is "". A user may have deleted it since.
+	Snapshot SnapshotID `json:",omitempty" since:"11"`
 }
 
 // IsIncomplete reports whether a volume may have a mix of old and new data.

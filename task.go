@@ -73,7 +73,7 @@ type Task struct {
 	Kind     TaskKind
 	State    TaskState
 	Size     int64      // Target size of an extend or shrink; final size of a restore or import.
-	Snapshot SnapshotID // Target snapshot of a revert; source of a backup.
+	Snapshot SnapshotID // Target of a revert; source of a backup; safety snapshot of a restore.
 	Replica  ReplicaID  // Replica that a promotion or conversion makes active.
 	Fault    Fault      // Reason why the task failed or is stalled.
 	// StartedAt and EndedAt are Unix nanoseconds. EndedAt is 0 while the task is running.

@@ -207,7 +207,7 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 }
 
 func (s *Store) restoreVolume(ctx context.Context, r *Repository, job saver.Job, object drivers.Object) error {
-	disk := &sparseWriter{overwrite: job.Overwrite || job.Checkpoint != "", checkpoint: job.Checkpoint, saveCheckpoint: job.SaveCheckpoint}
+	disk := &sparseWriter{overwrite: job.Overwrite || job.Checkpoint != "", zeroesRest: job.IsInPlace, checkpoint: job.Checkpoint, saveCheckpoint: job.SaveCheckpoint}
 	if mirrors, ok := s.Replicas.(mirroredReplicas); ok {
 		isMirrored, err := mirrors.WriteMirrored(ctx, job.Share.Active, func(to io.WriterAt) error {
 			disk.to, disk.overwrite = to, true // An earlier attempt may have left data.

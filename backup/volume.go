@@ -76,7 +76,7 @@ func (r *Repository) RestoreVolume(ctx context.Context, id, device string, size 
 	return r.copyToDisk(ctx, id, device, size, &sparseWriter{})
 }
 
-// copyToDisk is like RestoreVolume. The caller may set overwrite, to and the checkpoint of disk.
+// copyToDisk is like RestoreVolume. The caller may set overwrite, zeroesRest, to and the checkpoint of disk.
 func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int64, disk *sparseWriter) (err error) {
 	b, err := r.findBackup(ctx, id)
 	if err != nil {
@@ -99,10 +99,15 @@ func (r *Repository) copyToDisk(ctx context.Context, id, device string, size int
 	if own, ok := disk.to.(block.Reader); ok {
 		disk.old = own
 	}
+	restore := r.restoreStream
 	if disk.ctx = ctx; b.hasPieces {
-		return r.restorePieces(ctx, b, disk)
+		restore = r.restorePieces
 	}
-	return r.restoreStream(ctx, b, disk)
+	if err := restore(ctx, b, disk); err != nil || !disk.zeroesRest || size == b.Of.Size {
+		return err
+	}
+	// A partition table or a signature at the end of the volume would contradict the restored data.
+	return disk.zero(block.Ranges{{Start: b.Of.Size, End: size}})
 }
 
 func (r *Repository) restoreStream(ctx context.Context, b Backup, disk *sparseWriter) error {
@@ -138,6 +143,8 @@ type sparseWriter struct {
 	to        io.WriterAt  // changes the file
 	done      atomic.Int64
 	progress  *progress
+
+	zeroesRest bool // true if the file must have zeros beyond the backup's size
 
 	checkpoint     string             // of an earlier attempt, or ""
 	saveCheckpoint func(string) error // may be nil

@@ -51,7 +51,7 @@ func nextAttemptCommand(v *View, task *cairn.Task) Command {
 	switch task.Step {
 	case RestoreReady:
 		return &StartAttempt{Node: node, Task: task.ID, Attempt: task.Attempts + 1}
-	case RestoreCopying:
+	case RestoreCopying, RestoreCancelling:
 		return &EndAttempt{Node: node, Task: task.ID, Attempt: task.Attempts, Saved: cairn.BackupResult{ID: "b2"}}
 	}
 	return nil

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+
 	"github.com/cairn-storage/cairn"
 )
 
@@ -22,7 +24,11 @@ func (tx *Tx) updateIncompleteVolumes() {
 			continue
 		}
 		row := *tx.Share(task.Share)
-		if row.Incomplete = incompleteAfter(task); row.IsIncomplete() || task.State == cairn.TaskSucceeded {
+		before := cmp.Or(task.Snapshot, row.Incomplete.Snapshot)
+		if row.Incomplete = incompleteAfter(task); row.IsIncomplete() {
+			row.Incomplete.Snapshot = before
+		}
+		if row.IsIncomplete() || task.State == cairn.TaskSucceeded {
 			putRow(tx, tx.shares, &row)
 		}
 	}

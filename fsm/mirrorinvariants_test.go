@@ -132,7 +132,12 @@ func (h *history) randomMirrorCommand() Command {
 	case n < 83:
 		return &AddReplica{Share: h.focus, Replica: h.randomMirrorPlacement(), IsAsync: true}
 	case n < 84:
-		return &OverwriteVolume{Share: h.focus, Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite", Backup: "b1", Size: 1}
+		overwrite := &OverwriteVolume{Share: h.focus, Task: cairn.TaskID(h.uniqueID("t")), Repository: "offsite", Backup: "b1", Size: 1}
+		if h.withProbability(50) {
+			overwrite.SnapshotName = h.uniqueID("p")
+			overwrite.Snapshot = cairn.SnapshotID(overwrite.SnapshotName)
+		}
+		return overwrite
 	case n < 86:
 		f := Failover{Share: h.focus, Replica: other, Epoch: primary.Epoch, Snapshot: "sync-1", Forced: true}
 		return &FailoverShares{Failovers: []Failover{f}}

@@ -248,7 +248,9 @@ func refillFault(t *cairn.Task) cairn.Fault {
 }
 
 func (v *View) describeRestore(t *cairn.Task) {
-	if t.Step == restoreWaiting {
+	if t.Step == restoreSnapshotting {
+		v.describeSafetySnapshot(t)
+	} else if t.Step == restoreWaiting {
 		t.Blocked, t.Fault = true, refillFault(v.Task(t.Share))
 	} else if node, why := v.findDownNodeOfCreation(v.Share(t.Share)); node != "" {
 		v.blockOnNode(t, node, why+"; start the node, or delete the "+string(v.Share(t.Share).Ref().Kind)+" and restore again")

@@ -11,17 +11,17 @@ func restoreOperation() *Operation {
 	return &Operation{
 		Kind:         cairn.TaskRestore,
 		Runner:       RunByShare,
-		Steps:        []string{RestoreCreating, RestoreReady, RestoreCopying, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting, restoreWaiting},
+		Steps:        []string{RestoreCreating, restoreSnapshotting, RestoreReady, RestoreCopying, RestoreCancelling, RestoreCleaning, RestoreShrinking, RestoreExporting, restoreDeleting, restoreWaiting},
 		Activity:     "restoring",
 		requests:     []Command{&StartRestore{}, &OverwriteVolume{}},
 		succeeds:     "all data is copied",
-		noReturn:     "the first write to an existing volume",
+		noReturn:     "the first write to an existing volume, unless it has a safety snapshot",
 		effect:       replacesData,
 		lock:         &lock{allows: deletesShare | verifiesData},
 		isExclusive:  true,
 		needsMirrors: true,
 		describe:     (*View).describeRestore,
-		waitsFor:     (*View).waitsForRepository,
+		waitsFor:     (*View).waitsForRestore,
 		permanent:    permanentFaults{faultsThatNeedUser(), "fails"},
 		abort:        (*Tx).abortRestore,
 		cancel:       cancellation{"yes; a new share is deleted", (*Tx).cancelRestore},
@@ -39,6 +39,10 @@ const (
 	RestoreShrinking = "shrinking" // the data is complete, and the share shrinks to its final size
 	RestoreExporting = "exporting"
 	restoreDeleting  = "deleting" // the restore has failed, and its share is being deleted
+
+	// Only a restore in place has these steps.
+	restoreSnapshotting = "snapshotting"
+	RestoreCancelling   = "cancelling" // the node has yet to report that it has stopped writing
 )
 
 // StartRestore creates a share with one replica, or a synchronous volume, and the task that restores
@@ -124,7 +128,7 @@ func (v *View) IsRestoreIncomplete(id cairn.ShareID) bool {
 
 // endRestoreAttempt advances a restore after an attempt to copy its data has ended.
 func (c *EndAttempt) endRestoreAttempt(tx *Tx, share *cairn.Share, task *cairn.Task) error {
-	if task.Step != RestoreCopying || task.Attempts != c.Attempt {
+	if task.Step != RestoreCopying && task.Step != RestoreCancelling || task.Attempts != c.Attempt {
 		return wrapf(cairn.ErrStale, "task %s: attempt %d is not running", task.ID, c.Attempt)
 	}
 	row, fault := *task, tx.mergeFault(cairn.Fault{}, c.Fault)
@@ -254,6 +258,9 @@ func (tx *Tx) cancelRestore(task *cairn.Task, c *StopTask) error {
 	if IsRefill(task) {
 		return wrapf(cairn.ErrPrecondition, "%s: has no data without task %s; to give it up, delete it", tx.Share(task.Share).Ref(), task.ID)
 	}
+	if IsInPlace(task) {
+		return tx.cancelInPlace(task, c)
+	}
 	// A host could otherwise attach the volume before its node has stopped writing.
 	if IsOverwrite(task) && task.Attempts > 0 {
 		return tx.halfDoneError(task)
@@ -265,14 +272,18 @@ func (tx *Tx) cancelRestore(task *cairn.Task, c *StopTask) error {
 const overwriteParams = "overwrite"
 
 // OverwriteVolume starts the task that restores a backup into an existing volume. The volume keeps
-// its snapshots, and the data beyond the backup's size. The task's lock keeps hosts from attaching
-// it. An attempt compares every block, so an interrupted one is repeated without cleaning.
+// its snapshots. The task's lock keeps hosts from attaching it. An attempt compares every block, so
+// an interrupted one is repeated without cleaning.
 type OverwriteVolume struct {
 	Share      cairn.ShareID
 	Task       cairn.TaskID
 	Repository string
 	Backup     string
 	Size       int64 // size of the backup
+	// Snapshot and SnapshotName identify the safety snapshot of a restore in place, which also zeroes
+	// the data beyond the backup's size. Without them, that data stays.
+	Snapshot     cairn.SnapshotID `since:"11"`
+	SnapshotName string           `since:"11"`
 }
 
 func (*OverwriteVolume) opCode() Op                  { return OpOverwriteVolume }
@@ -299,6 +310,8 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrNotSupported, "%s: only a volume can be overwritten; restore the backup as a new share", s.Ref())
 	case s.Status != cairn.StatusAvailable:
 		return "", wrapf(cairn.ErrPrecondition, "%s: is %s, not available", s.Ref(), s.Status)
+	case s.Size < c.Size && c.Snapshot != "":
+		return "", wrapf(cairn.ErrPrecondition, "%s: has %s, but backup %s has %s; extend the volume to that size first", s.Ref(), cairn.FormatSize(s.Size), c.Backup, cairn.FormatSize(c.Size))
 	case s.Size < c.Size:
 		return "", wrapf(cairn.ErrInvalid, "backup %s: has %s, which does not fit into %s", c.Backup, cairn.FormatSize(c.Size), cairn.FormatSize(s.Size))
 	case len(slices.Collect(tx.ReplicasOf(s.ID))) > 1 && tx.MirrorSet(s.ID) == nil:
@@ -310,7 +323,13 @@ func (c *OverwriteVolume) apply(tx *Tx) (string, error) {
 	if err := tx.checkNotReserved(s); err != nil {
 		return "", err
 	}
-	tx.startTask(s, &cairn.Task{ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreReady, Repository: c.Repository, Backup: c.Backup, Size: s.Size, Params: overwriteParams})
+	task := &cairn.Task{ID: c.Task, Kind: cairn.TaskRestore, Step: RestoreReady, Repository: c.Repository, Backup: c.Backup, Size: s.Size, Params: overwriteParams}
+	if c.Snapshot != "" {
+		if err := c.addSafetySnapshot(tx, s, task); err != nil {
+			return "", err
+		}
+	}
+	tx.startTask(s, task)
 	tx.emitEvent("backup.restoring", s.Project, s.Ref(), s.Ref(), c.Backup, c.Repository)
 	return string(s.ID), nil
 }
@@ -337,6 +356,9 @@ func (tx *Tx) endOverwriteAttempt(task *cairn.Task, fault cairn.Fault, retry boo
 	case fault.Healthy():
 		row.Result = string(s.ID)
 		tx.endTask(&row, cairn.TaskSucceeded, fault)
+	case task.Step == RestoreCancelling:
+		tx.abortRestore(task, cairn.TaskCancelled, cairn.Fault{})
+		tx.emitTaskCancelled(s, task.Kind)
 	case retry && task.Attempts < MaxAttempts:
 		row.Step = RestoreReady
 		tx.updateTask(&row)

@@ -265,6 +265,9 @@ func (tx *Tx) checkSnapshotUnused(old *cairn.Snapshot) error {
 			return wrapf(cairn.ErrInUse, "%s: task %s is backing it up", old.Ref(), backup.ID)
 		}
 	}
+	if task.Running() && IsInPlace(task) && task.Snapshot == old.ID {
+		return wrapf(cairn.ErrInUse, "%s: is the safety snapshot of task %s (%s); wait for that task", old.Ref(), task.ID, task.Kind)
+	}
 	if task.Running() && task.Snapshot == old.ID || want.Back.Base == old.ID || want.Revert == old.ID {
 		return wrapf(cairn.ErrInUse, "%s: %s is being reverted to it", old.Ref(), share.Ref())
 	}
@@ -423,6 +426,9 @@ func (v *View) NameAfterUnmanage(s *cairn.Snapshot) string {
 // failSnapshotTask fails the task of a new snapshot that is about to be deleted. The reason cannot
 // be derived from the rows later.
 func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, message string) {
+	if task := tx.restoreAwaitingSnapshot(snap.Share); task != nil && task.Snapshot == snap.ID {
+		tx.failSafetySnapshot(task, code, message)
+	}
 	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
 	if task := firstRow(scanIndex(tx.running, runningByOwner, key)); task != nil {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})

@@ -31,6 +31,8 @@ type Tx struct {
 	mirrored []cairn.ShareID
 	// endedWriters lists the tasks that the command has ended, and that replace a share's data.
 	endedWriters []cairn.TaskID
+	// snapshotted lists the shares whose snapshots the command has changed.
+	snapshotted []cairn.ShareID
 	// recounted lists the shares that may have gained or lost a replica.
 	recounted []cairn.ShareID
 	// deleting lists the shares that the command has started to delete, or one of whose snapshots.
@@ -68,6 +70,12 @@ func (tx *Tx) writeEntry(t *rawTable, key string, next packed.Entry, row anyRow)
 	old, digest := tx.replaceEntryAndCharges(t, key, next, row), tx.digest
 	if old == next {
 		return
+	}
+	if t.name == TableSnapshots {
+		if row == nil {
+			row = t.decodeEntry(old).row
+		}
+		tx.snapshotted = append(tx.snapshotted, cairn.ShareID(t.owner(row)))
 	}
 	if hasTasks, hasMirrors := tx.running.raw.len() > 0, t.name == TableReplicas && tx.mirrorSets.raw.len() > 0; t.owner != nil && (hasTasks || hasMirrors) {
 		if row == nil {
@@ -154,6 +162,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	tx.finishDeletionsEarly()
 	tx.updateShareServers()
 	tx.updateMirrorSets()
+	tx.advanceSafetySnapshots()
 	tx.endFinishedTasks()
 	tx.updateIncompleteVolumes()
 	tx.recountReplicas()

@@ -271,7 +271,11 @@ var verbs = map[string]func(*story, *args) Command{
 		return &StartBackup{cairn.NodeID(a.takeValue("node", "")), cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), a.takeValue("to", "offsite"), cairn.SnapshotID(a.takeValue("snapshot", ""))}
 	},
 	"overwrite-volume": func(s *story, a *args) Command {
-		return &OverwriteVolume{cairn.ShareID(a.positionalArg(0)), s.nextTaskID(a), "offsite", "b1", a.parseSize(a.takeValue("size", "10GiB"))}
+		c := &OverwriteVolume{Share: cairn.ShareID(a.positionalArg(0)), Task: s.nextTaskID(a), Repository: "offsite", Backup: "b1", Size: a.parseSize(a.takeValue("size", "10GiB"))}
+		if c.SnapshotName = a.takeValue("safety", ""); c.SnapshotName != "" {
+			c.Snapshot = cairn.SnapshotID("p-" + c.SnapshotName)
+		}
+		return c
 	},
 	"start-restore": func(s *story, a *args) Command {
 		final, fallback := a.parseSize(a.takeValue("final", "10GiB")), a.parseSize(a.takeValue("fallback", "0"))

@@ -31,6 +31,8 @@ type Job struct {
 	// the replica with its partial data. It may be nil.
 	SaveCheckpoint func(string) error
 	Checkpoint     string
+	// IsInPlace is set if a restore must also zero the part of the volume that lies beyond the backup.
+	IsInPlace bool
 }
 
 // Copier moves data between this node's replicas and repositories.
@@ -94,6 +96,7 @@ func RegisterWorkers(shares *share.Actor, copier Copier, observe func(cairn.Shar
 	shares.Workers[share.ScheduledBackup] = w.runBackupSchedule
 	shares.Workers[share.Backup] = w.runBackup
 	shares.Workers[share.Restore] = w.runRestore
+	shares.Workers[share.StopRestore] = w.runRestore
 	return w
 }
 
@@ -260,6 +263,7 @@ func (w *Workers) runRestore(ctx context.Context, view *fsm.View, s *cairn.Share
 			return actors.Outcome{}, err
 		}
 		job := w.newJob(s, task)
+		job.IsInPlace = fsm.IsInPlace(task)
 		job.Checkpoint, job.SaveCheckpoint = task.Checkpoint, func(checkpoint string) error {
 			c := &fsm.StartAttempt{Node: w.shares.Node, Task: task.ID, Attempt: end.Attempt, Checkpoint: checkpoint}
 			if view.CommandVersion() < fsm.Version(c) {

@@ -23,6 +23,8 @@ const (
 	ScheduledBackup Action = "scheduled backup"
 	Backup          Action = "backup"
 	Restore         Action = "restore"
+	// StopRestore reports that a cancelled restore no longer writes.
+	StopRestore Action = "stop restore"
 )
 
 // ErrInterrupted is the cancellation cause of a Worker's context when the step is no longer in the
@@ -48,6 +50,9 @@ func longRunningSteps(view *fsm.View, share *cairn.Share) (steps []Step) {
 	steps = importSteps(view, share)
 	if task := view.RunningRestore(share.ID); task != nil && (task.Step == fsm.RestoreReady || task.Step == fsm.RestoreCopying) {
 		steps = append(steps, Step{Action: Restore, Task: task.ID})
+	} else if task != nil && task.Step == fsm.RestoreCancelling {
+		// This is another step, so it interrupts the copy and runs when that has returned.
+		steps = append(steps, Step{Action: StopRestore, Task: task.ID})
 	}
 	// Delay backups during a revert or failover, because the replica does not yet hold the share's
 	// data.

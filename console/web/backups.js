@@ -2,7 +2,7 @@
 
 import { actionButton, defineActions } from './act.js';
 import { backupLink } from './backupfiles.js';
-import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
+import { bareName, flag, kindName, projectFlag, renderCommand, shareArg } from './command.js';
 import { h } from './dom.js';
 import { nameField, networkField } from './fields.js';
 import { formatError, formatSize, formatTime } from './format.js';
@@ -11,6 +11,15 @@ import { protocolOptions, repositoryOptions, typeOptions } from './lookup.js';
 import { withKind } from './parts.js';
 
 const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
+
+/**
+ * @param {{ share: { name: string }, safetySnapshot?: string }} answer
+ * @param {{ flags: string[] }} on
+ */
+const renderUndo = ({ share, safetySnapshot }, on) => safetySnapshot && [
+  h('p', {}, `Snapshot ${safetySnapshot} keeps the earlier data until you delete it. To undo the restore, also a failed or cancelled one, revert to it on the volume's page, or run:`),
+  h('p', {}, renderCommand('volume', 'revert', share.name, safetySnapshot, ...on.flags)),
+];
 
 /** @param {{ damaged?: boolean, verifiedAt?: string }} backup */
 function renderVerification({ damaged, verifiedAt }) {
@@ -32,7 +41,8 @@ export const actions = defineActions('backup', {
   restore: {
     minRole: 'member', label: 'Restore', call: 'BackupService/RestoreBackup',
     title: on => `Restore backup ${on.backup} of ${on.name}`,
-    about: 'The backup becomes a new share or volume, without access rules. Nothing is overwritten.',
+    about: 'The backup becomes a new share or volume, without schedules, snapshots, attachments or access rules. Nothing is overwritten.',
+    warnsFirst: true,
     fields: async on => [
       nameField('New name', { value: `${bareName(on)}-restored` }),
       { name: 'type', label: 'Type', options: [['', 'as in the backup'], ...await typeOptions(kindName(on))] },
@@ -43,6 +53,18 @@ export const actions = defineActions('backup', {
     cliArgs: (on, { name, type, protocol, network }) => [
       'backup', 'restore', ...backupArgs(on), '--as', name || 'NAME', ...flag('--type', type), ...flag('--proto', protocol), ...flag('--network', network), ...on.flags],
     after: renderStarted,
+  },
+  restoreInPlace: {
+    minRole: 'member', label: 'Restore in place', call: 'BackupService/RestoreBackup',
+    title: on => `Restore in place backup ${on.backup} of ${on.name}`,
+    about: 'The volume must be detached. It returns to the backup, and keeps its ID, schedules and everything else. '
+      + 'The restore reads the whole backup, which takes hours for terabytes, and a safety snapshot needs space for the data that is replaced.',
+    warnsFirst: true,
+    fields: on => [nameField('Volume to overwrite', { value: bareName(on) })],
+    risk: () => 'The data of the volume will be overwritten, after a safety snapshot',
+    request: (on, { name }) => ({ repository: on.repository, id: on.backup, project: on.project, inPlace: `volume/${name}`, noWait: true }),
+    cliArgs: (on, { name }) => ['backup', 'restore', ...backupArgs(on), '--in-place', ...flag('--as', name !== bareName(on) && (name || 'NAME')), ...on.flags],
+    after: (answer, on) => [renderStarted(), renderUndo(answer, on)],
   },
   delete: {
     minRole: 'member', label: 'Delete', call: 'BackupService/DeleteBackup',
@@ -68,7 +90,7 @@ export const list = createListPage({
     { name: 'Origin', value: row => (row.scheduled ? 'schedule' : 'manual') },
     { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size), number: true },
     { name: 'Verified', value: row => (row.damaged ? 'damaged' : row.verifiedAt ?? ''), cell: renderVerification },
-    actionsColumn(row => [actions.restore, actions.delete].map(action => actionButton(session, action, {
+    actionsColumn(row => [actions.restore, row.share.startsWith('volume/') && actions.restoreInPlace, actions.delete].filter(Boolean).map(action => actionButton(session, action, {
       name: withKind(row.share), backup: row.id, repository: row.repository, project: row.project, flags: projectFlag(session, row.project),
     }))),
   ],

@@ -127,6 +127,8 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	switch err := s.checkRepositoryAccess(callerOf(ctx), req.GetRepository()); {
 	case err != nil:
 		return nil, err
+	case req.GetInPlace() != "":
+		return s.restoreInPlace(ctx, req)
 	case req.GetOverwrite() != "" && req.GetName() == "" && req.GetShare() == "":
 		start = s.startOverwrite
 	case req.GetOverwrite() != "" || (req.GetName() == "") == (req.GetShare() == ""):
@@ -149,7 +151,8 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if planned, ok := out.cmd.(*fsm.StartRestore); ok && out.isDryRun {
 		out.cmd = &planned.Create
 		share, err := s.createdSharePB(out)
-		return &pb.RestoreBackupResponse{Share: share, Notes: slices.Concat(restoreSizeNotes(req, from, planned.Size), restoreTypeNotes(out.view, req, from), missingReplicaNotes(out, share), growthNotes(out, share, false))}, err
+		return &pb.RestoreBackupResponse{Share: share, Notes: slices.Concat(restoreSizeNotes(req, from, planned.Size), restoreTypeNotes(out.view, req, from), missingReplicaNotes(out, share), growthNotes(out, share, false),
+			notRestoredNotes(out.view, callerOf(ctx), req, from, share))}, err
 	}
 	v, task, err := s.waitForBackupOrRestore(ctx, out, req.GetNoWait())
 	if err != nil {
@@ -161,7 +164,7 @@ func (s *backupService) RestoreBackup(ctx context.Context, req *pb.RestoreBackup
 	if v.Share(task.Share) != nil {
 		response.Share, err = lookUpSharePB(v, string(task.Share))
 		response.Notes = append(missingReplicaNotes(outcome{view: v}, response.GetShare()), growthNotes(outcome{view: v}, response.GetShare(), false)...)
-		response.Notes = slices.Concat(restoreSizeNotes(req, from, task.Size), restoreTypeNotes(v, req, from), response.Notes)
+		response.Notes = slices.Concat(restoreSizeNotes(req, from, task.Size), restoreTypeNotes(v, req, from), response.Notes, notRestoredNotes(v, callerOf(ctx), req, from, response.GetShare()))
 	}
 	return response, err
 }
@@ -185,15 +188,19 @@ func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBacku
 		return outcome{}, fmt.Errorf("backup %s: is of a file share, and can only be restored as a new one: %w", from.GetId(), cairn.ErrInvalid)
 	}
 	task := cairn.TaskID(newID())
-	command := func(id cairn.ShareID) fsm.Command {
+	command := func(id cairn.ShareID) *fsm.OverwriteVolume {
 		return &fsm.OverwriteVolume{Share: id, Task: task, Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize()}
 	}
-	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetOverwrite(), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), cmp.Or(req.GetOverwrite(), req.GetInPlace()), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
 		if err := checkSectorSizeOfBackup(v, from, share); err != nil {
 			return nil, err
 		}
-		return command(share.ID), s.checkRepositoryConfigured(ctx, v, share, req.GetRepository())
-	}, command)
+		c := command(share.ID)
+		if req.GetInPlace() != "" {
+			c.Snapshot, c.SnapshotName = cairn.SnapshotID(newID()), safetySnapshotName(v, share.ID, time.Unix(0, s.nowNanos()))
+		}
+		return c, s.checkRepositoryConfigured(ctx, v, share, req.GetRepository())
+	}, func(id cairn.ShareID) fsm.Command { return command(id) })
 	return out, err
 }
 

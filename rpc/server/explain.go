@@ -174,7 +174,9 @@ func (q *explainer) describeTask(t *cairn.Task) string {
 	if t.Size != 0 {
 		text += " to " + cairn.FormatSize(t.Size)
 	}
-	if snap := q.view.Snapshot(t.Snapshot); snap != nil {
+	if snap := q.view.Snapshot(t.Snapshot); snap != nil && fsm.IsInPlace(t) {
+		text += " with the safety snapshot " + snap.Name
+	} else if snap != nil {
 		text += " to snapshot " + snap.Name
 	}
 	if t.Running() {

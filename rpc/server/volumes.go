@@ -291,6 +291,9 @@ func (q *explainer) explainRestrictions(f *facts, s *cairn.Share) {
 	if s.IsIncomplete() {
 		f.addLine("incomplete", "it cannot be attached or copied; to use the data as it is: cairn volume set %s --accept-data --project %s", s.Name, s.Project)
 	}
+	if snap := q.view.SnapshotBeforeIncomplete(s); snap != nil {
+		f.addLine("undo", "to return to the data from before the restore: cairn volume revert %s %s --project %s", s.Name, snap.Name, s.Project)
+	}
 }
 
 // hostsDetachedByFailover lists the hosts that a failover detached from the volume. The list is

@@ -163,10 +163,38 @@ func (u dailyUser) testBackups() {
 	if restored := u.getShare(u.project, "volume/db-restored"); restored.GetStatus() != "available" || restored.GetType() != "replicated-volume" {
 		u.t.Errorf("restored volume = %v, want it available with the chosen type", restored)
 	}
+	u.testRestoreInPlace(id)
 	u.perform("Delete backup "+id+" of volume/db", "cairn backup delete vault volume/db@"+id)
 	u.awaitText("main", "No backups were found")
 	u.goToPage("tasks")
 	u.awaitText("tbody", "backup", "restore")
+}
+
+// testRestoreInPlace also runs the command that the dialog offers to undo the restore.
+func (u dailyUser) testRestoreInPlace(backup string) {
+	const closeDialog = `(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`
+	u.click("Restore backup " + backup + " of volume/db")
+	u.awaitText("dialog [role=status]", "own schedules of snapshots and backups", "attachments")
+	u.awaitScript(closeDialog)
+
+	title, command := "Restore in place backup "+backup+" of volume/db", "cairn backup restore vault volume/db@"+backup+" --in-place"
+	u.runInProject("cairn volume attach db --host web1")
+	u.click(title)
+	u.awaitText("dialog", command)
+	u.awaitScript(`(document.querySelector('dialog [name=sure]').click(), document.querySelector('dialog button.main').click(), true)`)
+	u.awaitText("dialog [role=alert]", "is attached to host web1")
+	u.awaitScript(closeDialog)
+	u.runInProject("cairn volume detach db --host web1")
+
+	u.submit(title, command)
+	u.awaitText("dialog [role=status]", "The task has started", "cairn volume revert db before-restore-")
+	undo := runActionForResult(u.page, chromedp.Evaluate[string](`document.querySelector('dialog [role=status] code').textContent`))
+	u.awaitScript(closeDialog)
+	u.runInProject("cairn task wait volume/db")
+	if task := u.getShare(u.project, "volume/db").GetTask(); task.GetKind() != "restore" || task.GetState() != "succeeded" || task.GetSnapshot() == "" {
+		u.t.Errorf("task = %v, want a restore with a safety snapshot", task)
+	}
+	u.runShell(undo + " --yes")
 }
 
 // testBackupSchedule checks that an unreadable repository does not look like an empty one.

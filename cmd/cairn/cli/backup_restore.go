@@ -16,19 +16,31 @@ func (a *App) newBackupRestoreCmd() *cobra.Command {
 	in := &pb.RestoreBackupRequest{}
 	var bytes sizeFlag
 	var network string
+	var isInPlace bool
 	cmd := a.newCommand(commandSpec{
-		use: "restore", args: backupArgs, short: "Create a share from a backup",
-		long: `Create a share or volume from a backup. Nothing is overwritten. If BACKUP matches several, the newest is used,
-unless they are of different shares that have had the same name.
+		use: "restore", args: backupArgs, short: "Restore a backup as a new share or volume, or a volume in place",
+		long: `Create a share or volume from a backup. It gets only the data: no schedules, snapshots or attachments. If BACKUP
+matches several, the newest is used, unless they are of different shares that have had the same name.
 
 The server runs the restore, which continues if this command is interrupted. Meanwhile the share has the status
 restoring. If the restore fails, the share is deleted. A full share needs extra space while it is restored: unless
 --size is given, the server adds that space and removes it afterwards. No client has access to the new share: see cairn
 access allow.
+
+Only --in-place overwrites anything. It returns a detached volume to the backup, and keeps its ID, size, schedules and
+everything else. It asks for confirmation; without a terminal, pass --yes. It first takes a safety snapshot, and prints
+the command that undoes the restore. It reads the whole backup, which takes hours for terabytes, and the snapshot needs
+space for the data that is replaced. File shares cannot be restored in place.
 ` + backupArgsHelp,
-		example:  "cairn backup restore offsite docs@2026-12-22 --as docs2",
-		features: withOutput | withProject | withWait | withDryRun | noDeadline,
+		example:  "cairn backup restore offsite docs@2026-12-22 --as docs2\ncairn backup restore offsite volume/db --in-place",
+		features: withOutput | withProject | withWait | withDryRun | noDeadline | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {
+			if isInPlace && (bytes != 0 || in.GetType() != "" || in.GetProtocol() != "" || network != "") {
+				return usagef("backup restore: --in-place changes only the data; leave out --size, --type, --proto and --network")
+			}
+			if isInPlace {
+				return restoreInPlace(ctx, r, args[0], args[1], in.GetName())
+			}
 			in.Size, in.Repository, in.NoWait = int64(bytes), args[0], true
 			if network != "" {
 				in.Attributes = &pb.CreateShareRequest{Network: network}
@@ -39,7 +51,8 @@ access allow.
 			return restoreBackup(ctx, r, in, args[1])
 		},
 	})
-	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share or volume (default: its name in the backup)")
+	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share or volume, or of the volume for --in-place (default: its name in the backup)")
+	cmd.Flags().BoolVar(&isInPlace, "in-place", false, "overwrite the existing volume, after a safety snapshot")
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "share type (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access protocol (default: as in the backup)")
@@ -68,6 +81,8 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 	in.Mutation = r.newMutationOptions()
 	resp, err := r.RestoreBackup(ctx, in)
 	switch {
+	case errors.Is(err, cairn.ErrExists) && volume:
+		return &messageError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as, or add --in-place", n.withKindPrefix(name)), cairn.ErrExists}
 	case errors.Is(err, cairn.ErrExists):
 		return &messageError{fmt.Sprintf("%s: exists and is not overwritten; choose another name with --as", n.withKindPrefix(name)), cairn.ErrExists}
 	case errors.Is(err, cairn.ErrInvalid) && strings.Contains(err.Error(), "name or ID is missing"):
@@ -77,10 +92,18 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		return err
 	}
 	r.printNotes(n.withKindPrefix(name), resp.GetNotes())
-	if r.printIfDryRun("restore backup %s as %s", backupName(in.GetBackup()), n.withKindPrefix(name)) || !r.shouldWait() {
+	if r.printIfDryRun("restore backup %s as %s", backupName(in.GetBackup()), n.withKindPrefix(name)) {
 		return r.print(shareView.newRowResult(resp.GetShare()))
 	}
-	task, err := r.waitForTask(ctx, n.withKindPrefix(name), resp.GetTask())
+	return r.printRestored(ctx, n.withKindPrefix(name), resp)
+}
+
+// printRestored waits for a restore, unless --wait=false is given, and prints its share.
+func (r *runner) printRestored(ctx context.Context, ref string, resp *pb.RestoreBackupResponse) error {
+	if !r.shouldWait() {
+		return r.print(shareView.newRowResult(resp.GetShare()))
+	}
+	task, err := r.waitForTask(ctx, ref, resp.GetTask())
 	if err != nil {
 		return err
 	}

@@ -52,6 +52,17 @@ func (srv *fakeServer) DeleteBackup(context.Context, *pb.DeleteBackupRequest) (*
 // RestoreBackup simulates a server of an earlier release if the requested name is "old".
 func (srv *fakeServer) RestoreBackup(_ context.Context, in *pb.RestoreBackupRequest) (*pb.RestoreBackupResponse, error) {
 	return withLock(srv, func() (*pb.RestoreBackupResponse, error) {
+		switch in.GetInPlace() {
+		case "":
+		case "volume/old":
+			return nil, errs.ToStatus(fmt.Errorf("restore: want either the name of a new share, or an existing share: %w", cairn.ErrInvalid))
+		default:
+			volume := newTestVolume()
+			return &pb.RestoreBackupResponse{
+				Share: volume, SafetySnapshot: "before-restore-20260301-1200", Notes: []string{"a note"},
+				Task: &pb.Task{Id: "task-1", Share: volume.GetId(), Kind: "restore", State: "running"},
+			}, nil
+		}
 		if in.GetName() == "old" {
 			return nil, errs.ToStatus(fmt.Errorf("share: name or ID is missing: %w", cairn.ErrInvalid))
 		}

@@ -975,7 +975,10 @@ type RestoreBackupRequest struct {
 	// replica. If the task fails, the volume remains with partial data.
 	Overwrite string `protobuf:"bytes,13,opt,name=overwrite,proto3" json:"overwrite,omitempty"`
 	// Whether the new volume is bootable.
-	Bootable      bool `protobuf:"varint,14,opt,name=bootable,proto3" json:"bootable,omitempty"`
+	Bootable bool `protobuf:"varint,14,opt,name=bootable,proto3" json:"bootable,omitempty"`
+	// Instead of name: ID or name of a detached volume that returns to the backup. Unlike overwrite, it
+	// first takes a snapshot, to which RevertShare can return, and zeroes what lies beyond the backup.
+	InPlace       string `protobuf:"bytes,15,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1108,6 +1111,13 @@ func (x *RestoreBackupRequest) GetBootable() bool {
 	return false
 }
 
+func (x *RestoreBackupRequest) GetInPlace() string {
+	if x != nil {
+		return x.InPlace
+	}
+	return ""
+}
+
 // RestoreBackupResponse holds the new share.
 type RestoreBackupResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1117,10 +1127,12 @@ type RestoreBackupResponse struct {
 	Share *Share `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
 	// The restore; absent if the request has the field share.
 	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
-	// Warnings about the new share's replicas, one line each.
-	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// What the share gets and lacks, such as replicas and schedules, one line each.
+	Notes []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	// With in_place, the name of the snapshot that has the volume's data from before the restore.
+	SafetySnapshot string `protobuf:"bytes,5,opt,name=safety_snapshot,json=safetySnapshot,proto3" json:"safety_snapshot,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *RestoreBackupResponse) Reset() {
@@ -1179,6 +1191,13 @@ func (x *RestoreBackupResponse) GetNotes() []string {
 		return x.Notes
 	}
 	return nil
+}
+
+func (x *RestoreBackupResponse) GetSafetySnapshot() string {
+	if x != nil {
+		return x.SafetySnapshot
+	}
+	return ""
 }
 
 // ListBackupFilesRequest names a directory in a backup.
@@ -2052,7 +2071,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\";\n" +
 	"\x15ResumeRestoreResponse\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb9\x03\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd4\x03\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
@@ -2072,12 +2091,14 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"attributes\x18\f \x01(\v2\x1c.cairn.v1.CreateShareRequestR\n" +
 	"attributes\x12\x1c\n" +
 	"\toverwrite\x18\r \x01(\tR\toverwrite\x12\x1a\n" +
-	"\bbootable\x18\x0e \x01(\bR\bbootable\"\x94\x01\n" +
+	"\bbootable\x18\x0e \x01(\bR\bbootable\x12\x19\n" +
+	"\bin_place\x18\x0f \x01(\tR\ainPlace\"\xbd\x01\n" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x98\x01\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\x12'\n" +
+	"\x0fsafety_snapshot\x18\x05 \x01(\tR\x0esafetySnapshot\"\x98\x01\n" +
 	"\x16ListBackupFilesRequest\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +

@@ -471,7 +471,7 @@ type Task struct {
 	State string `protobuf:"bytes,4,opt,name=state,proto3" json:"state,omitempty"`
 	// For extend and shrink, the requested size in bytes.
 	Size int64 `protobuf:"varint,5,opt,name=size,proto3" json:"size,omitempty"`
-	// For revert, the ID of the snapshot.
+	// For revert, the ID of the snapshot. For a restore in place, the ID of its safety snapshot.
 	Snapshot string `protobuf:"bytes,6,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// Why the task failed, or why it makes no progress.
 	Fault *Fault `protobuf:"bytes,7,opt,name=fault,proto3" json:"fault,omitempty"`
