@@ -47,6 +47,16 @@ func TestIncomingHostTakesVolumeOver(t *testing.T) {
 		h.mustRun(nil, "volume", "detach", "db", "--here")
 		h.overwriteRange(url, 2, 0, 4096)
 
+		// The source may detach before the target writes, as with libvirt.
+		device = openIncoming()
+		h.mustRun(nil, "volume", "detach", "db", "--host", "web1")
+		expectRead(device, 2)
+		_, err = device.WriteAt(block, 0)
+		h.mustSucceed(errors.Join(err, device.Close()))
+		h.mustRun(nil, "volume", "detach", "db", "--here")
+		h.mustRun(&source, "volume", "attach", "db", "--host", "web1")
+		url = source.GetUrls()[0]
+
 		// The first write arrives just after the primary has died.
 		device = openIncoming()
 		defer func() { h.mustSucceed(device.Close()) }()

@@ -53,6 +53,8 @@ type Relay struct {
 	ca      atomic.Pointer[x509.CertPool]
 	size    atomic.Int64 // volume size from the last NBD handshake
 
+	takeoverStart time.Time // the first call of takeOver, which never runs concurrently
+
 	reloading sync.Mutex // guards config
 	config    client.Config
 }
@@ -201,7 +203,12 @@ func (r *Relay) listAttachments(ctx context.Context) ([]*pb.Attachment, error) {
 // takeOver asks the cluster to let this incoming host write. It retries until the cluster has agreed
 // or the attachment is gone, because the write cannot continue otherwise.
 func (r *Relay) takeOver(ctx context.Context) {
-	for start, isLogged := time.Now(), false; ; {
+	if r.takeoverStart.IsZero() {
+		r.takeoverStart = time.Now()
+	} else if !r.pauseTakeover(ctx) { // The server has not applied the earlier request yet.
+		return
+	}
+	for isLogged := false; ; {
 		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 		err := r.requestTakeover(attempt)
 		cancel()
@@ -213,11 +220,19 @@ func (r *Relay) takeOver(ctx context.Context) {
 			isLogged = true
 		}
 		r.reloadAfterFailure(ctx)
-		select {
-		case <-time.After(retryInterval(time.Since(start))):
-		case <-ctx.Done():
+		if !r.pauseTakeover(ctx) {
 			return
 		}
+	}
+}
+
+// pauseTakeover waits between two requests, and returns false if ctx is done first.
+func (r *Relay) pauseTakeover(ctx context.Context) bool {
+	select {
+	case <-time.After(retryInterval(time.Since(r.takeoverStart))):
+		return true
+	case <-ctx.Done():
+		return false
 	}
 }
 
