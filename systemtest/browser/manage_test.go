@@ -174,6 +174,8 @@ func (u dailyUser) testBackups() {
 func (u dailyUser) testRestoreInPlace(backup string) {
 	const closeDialog = `(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`
 	u.click("Restore backup " + backup + " of volume/db")
+	u.awaitText("dialog h2", "Restore backup")
+	u.awaitScript(`(one => (one.value = 'unused', one.dispatchEvent(new Event('input', { bubbles: true }))))(document.querySelector('dialog [name=name]'))`)
 	u.awaitText("dialog [role=status]", "own schedules of snapshots and backups", "attachments")
 	u.awaitScript(closeDialog)
 
