@@ -63,6 +63,11 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
 	out.Scrub = scrubPB(v, s.ID)
 	out.BackupSchedule, out.BackupScheduleInheritedFrom = resolveBackupSchedule(v, s)
+	for r := range v.ReplicasOf(s.ID) {
+		if pool := v.Pool(r.Pool); pool != nil && pool.HasLinearHistory() {
+			out.RevertDeletesSnapshots = true
+		}
+	}
 	out.DesiredReplicas, out.AllowedZones, out.ApartFrom = int32(v.DesiredReplicas(s)), v.AllowedZones(s), toStrings(s.ApartFrom)
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]

@@ -22,6 +22,9 @@ func TestRevertDeletesOnlyConfirmedSnapshots(t *testing.T) {
 	c.createShare(api, "docs", gib)
 	c.createSnapshot(api, "docs", "a")
 	second, third := c.createSnapshot(api, "docs", "b").GetId(), c.createSnapshot(api, "docs", "c").GetId()
+	if found, err := api.Shares().GetShare(t.Context(), &pb.GetShareRequest{Share: "docs"}); !found.GetShare().GetRevertDeletesSnapshots() {
+		t.Errorf("the share does not announce that a revert deletes snapshots (%v)", err)
+	}
 	for name, tc := range map[string]struct {
 		confirmed  []string
 		newestOnly bool

@@ -141,8 +141,10 @@ type Share struct {
 	BackupSchedule *BackupSchedule `protobuf:"bytes,56,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
 	// Where that schedule is set: project/NAME or type/NAME; empty if it is the share's own.
 	BackupScheduleInheritedFrom string `protobuf:"bytes,57,opt,name=backup_schedule_inherited_from,json=backupScheduleInheritedFrom,proto3" json:"backup_schedule_inherited_from,omitempty"`
-	unknownFields               protoimpl.UnknownFields
-	sizeCache                   protoimpl.SizeCache
+	// True if a revert has to delete the newer snapshots, because a replica is on ZFS.
+	RevertDeletesSnapshots bool `protobuf:"varint,58,opt,name=revert_deletes_snapshots,json=revertDeletesSnapshots,proto3" json:"revert_deletes_snapshots,omitempty"`
+	unknownFields          protoimpl.UnknownFields
+	sizeCache              protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
@@ -551,6 +553,13 @@ func (x *Share) GetBackupScheduleInheritedFrom() string {
 		return x.BackupScheduleInheritedFrom
 	}
 	return ""
+}
+
+func (x *Share) GetRevertDeletesSnapshots() bool {
+	if x != nil {
+		return x.RevertDeletesSnapshots
+	}
+	return false
 }
 
 // Scrub describes the comparisons of a synchronous volume's replicas.
@@ -4268,7 +4277,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xa9\x10\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xe3\x10\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4333,7 +4342,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"apart_from\x186 \x03(\tR\tapartFrom\x12A\n" +
 	"\x0fbackup_schedule\x188 \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12C\n" +
-	"\x1ebackup_schedule_inherited_from\x189 \x01(\tR\x1bbackupScheduleInheritedFrom\x1a;\n" +
+	"\x1ebackup_schedule_inherited_from\x189 \x01(\tR\x1bbackupScheduleInheritedFrom\x128\n" +
+	"\x18revert_deletes_snapshots\x18: \x01(\bR\x16revertDeletesSnapshots\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
