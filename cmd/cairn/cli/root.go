@@ -48,7 +48,7 @@ func (a *App) newRootCmd() *cobra.Command {
 		a.newServerCmd(), a.newDevCmd(), a.newStatusCmd(), a.newClusterCmd(), a.newNodeCmd(), a.newPoolCmd(), a.newTypeCmd(), a.newShareCmd(), a.newVolumeCmd(), a.newReplicaCmd(), a.newFailoverDrillCmd(), a.newSnapshotCmd(), a.newGroupCmd(), a.newScheduleCmd(), a.newBackupCmd(), a.newAccessCmd(), a.newProjectCmd(), a.newQuotaCmd(),
 		a.newShareNetworkCmd(), a.newShareServerCmd(), a.newSecurityServiceCmd(), a.newSegmentRangeCmd(), a.newAddressRangeCmd(),
 		a.newProtocolCmd(), a.newRepositoryCmd(), a.newAlertCmd(), a.newConfigCmd(),
-		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(), a.newTakeoverCmd(), a.newCSICmd(),
+		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(), a.newTakeoverCmd(), a.newCSICmd(), a.newProxmoxCmd(),
 		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newTopCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
 	addCommonForms(root)
 	root.Long = rootLong

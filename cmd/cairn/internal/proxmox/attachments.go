@@ -1,0 +1,226 @@
+package proxmox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/attach"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// linkDir contains a link to attach.StablePath for each active disk. Proxmox needs the path of a
+// cloud-init disk before its volume exists, so the path cannot contain an ID.
+const linkDir = "/dev/disk/cairn"
+
+func (p *Plugin) linkPath(snapshot string) string {
+	path := filepath.Join(linkDir, p.volumeName(p.Disk))
+	if snapshot != "" {
+		path += "@" + snapshot
+	}
+	return path
+}
+
+// isSnapshotLink also covers templates, of which any number of hosts read the snapshot.
+func isSnapshotLink(link string) bool {
+	_, disk, _ := strings.Cut(filepath.Base(link), ".")
+	return isTemplate(disk) || strings.Contains(disk, "@")
+}
+
+func (p *Plugin) isThisHost(host string) bool { return host == p.Host }
+
+// isProxmoxHost compares the first labels, because the names of Proxmox's nodes have no domain.
+func (p *Plugin) isProxmoxHost(host string) bool {
+	node, _, _ := strings.Cut(host, ".")
+	return p.isThisHost(host) || slices.Contains(p.Nodes, node)
+}
+
+func (p *Plugin) isAttachedHere(volume *pb.Share) bool {
+	return slices.ContainsFunc(volume.GetAttachments(), func(a *pb.AccessRule) bool {
+		return p.isThisHost(a.GetWho()) && !cairn.RuleState(a.GetState()).Denied()
+	})
+}
+
+// activate waits for a cluster that is still starting, as after a power failure.
+func (p *Plugin) activate(ctx context.Context) error {
+	var reported string
+	return retry(ctx, time.Second, isTransient, func() error {
+		err := p.activateOnce(ctx)
+		if isTransient(err) && ctx.Err() == nil && err.Error() != reported {
+			reported = err.Error()
+			p.Notef("%s: waiting: %s", p.Disk, reported)
+		}
+		return err
+	})
+}
+
+func (p *Plugin) activateOnce(ctx context.Context) error {
+	link := p.linkPath(p.Snapshot)
+	if isSnapshotLink(link) {
+		snapshot, err := p.findSnapshot(ctx, p.Snapshot)
+		if err != nil {
+			return err
+		}
+		return p.createLink(ctx, link, snapshot.GetId(), func() error { return p.AttachSnapshot(ctx, snapshot) })
+	}
+	volume, err := p.findReadyVolume(ctx)
+	if err != nil {
+		return err
+	}
+	return p.createLink(ctx, link, volume.GetId(), func() error {
+		if err := p.releaseIfOutranked(ctx, volume.GetId()); err != nil {
+			return err
+		}
+		return p.AttachVolume(ctx, volume)
+	})
+}
+
+// createLink calls connect, and links to the device that it has created.
+func (p *Plugin) createLink(ctx context.Context, link, id string, connect func() error) error {
+	return withLock(ctx, filepath.Base(link), func() error {
+		old, err := readLink(link)
+		if err != nil {
+			return err
+		}
+		if old != "" && old != id { // Another host has renamed or freed the disk that had this name.
+			if err := p.release(ctx, link, old); err != nil {
+				return err
+			}
+		}
+		// The link comes first, so that a deactivation finds whatever a failed attempt has left.
+		if err := os.MkdirAll(linkDir, 0o755); err != nil {
+			return err
+		}
+		if old != id {
+			if err := os.Symlink(attach.StablePath(id), link); err != nil {
+				return err
+			}
+		}
+		return connect()
+	})
+}
+
+// releaseIfOutranked removes an unused device that a stopped guest has left, if another host is
+// incoming. That host's first write would revoke it, perhaps while the guest migrates back.
+func (p *Plugin) releaseIfOutranked(ctx context.Context, id string) error {
+	resp, err := p.API.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
+	if err != nil || !slices.ContainsFunc(resp.GetAttachments(), func(a *pb.Attachment) bool { return a.GetIncoming() && !p.isThisHost(a.GetHost()) }) {
+		return err
+	}
+	if err := removeDevice(ctx, id); errors.Is(err, cairn.ErrInUse) {
+		return nil // The guest runs here.
+	} else if err != nil {
+		return err
+	}
+	return p.detachVolume(ctx, id, p.isThisHost)
+}
+
+// deactivate also removes an attachment whose link was lost in a reboot.
+func (p *Plugin) deactivate(ctx context.Context, snapshot string) error {
+	link := p.linkPath(snapshot)
+	return withLock(ctx, filepath.Base(link), func() error {
+		id, err := readLink(link)
+		if err == nil && id == "" {
+			var found interface{ GetId() string }
+			if isSnapshotLink(link) {
+				found, err = p.findSnapshot(ctx, snapshot)
+			} else {
+				found, err = p.findVolume(ctx, p.Disk)
+			}
+			id = found.GetId()
+		}
+		if err != nil {
+			return ignoreNotFound(err)
+		}
+		return p.release(ctx, link, id)
+	})
+}
+
+// release removes a device, its attachment and its link. The caller holds the link's lock.
+func (p *Plugin) release(ctx context.Context, link, id string) error {
+	if err := removeDeviceWhenClosed(ctx, id); err != nil {
+		return fmt.Errorf("%s: %w", filepath.Base(link), err)
+	}
+	detach := p.detachVolume
+	if isSnapshotLink(link) {
+		detach = p.detachSnapshot
+	}
+	if err := detach(ctx, id, p.isThisHost); err != nil {
+		return err
+	}
+	return os.RemoveAll(link)
+}
+
+// releaseOnThisHost deactivates the disk and its snapshots.
+func (p *Plugin) releaseOnThisHost(ctx context.Context) error {
+	links, err := filepath.Glob(p.linkPath("*"))
+	if err != nil {
+		return err
+	}
+	for _, link := range links {
+		if err := p.deactivate(ctx, strings.TrimPrefix(link, p.linkPath("")+"@")); err != nil {
+			return err
+		}
+	}
+	return p.deactivate(ctx, "")
+}
+
+// releaseEverywhere detaches a volume and its snapshots from the hosts of the Proxmox cluster, which
+// leaves disks of stopped guests active. Other hosts remain, and make the caller's next step fail.
+func (p *Plugin) releaseEverywhere(ctx context.Context, volume *pb.Share) error {
+	if err := p.releaseOnThisHost(ctx); err != nil {
+		return err
+	}
+	snapshots, err := p.listSnapshots(ctx, volume.GetId())
+	if err != nil {
+		return err
+	}
+	for _, s := range snapshots {
+		if err := p.detachSnapshot(ctx, s.GetId(), p.isProxmoxHost); err != nil {
+			return err
+		}
+	}
+	return p.detachVolume(ctx, volume.GetId(), p.isProxmoxHost)
+}
+
+func (p *Plugin) detachVolume(ctx context.Context, id string, isSelected func(host string) bool) error {
+	resp, err := p.API.Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	return p.detachHosts(ctx, slices.Concat(resp.GetAttachments(), resp.GetFenced()), isSelected, func(host string) (response, error) {
+		return p.API.Volumes().DetachVolume(ctx, &pb.DetachVolumeRequest{Volume: id, Host: host})
+	})
+}
+
+func (p *Plugin) detachSnapshot(ctx context.Context, id string, isSelected func(host string) bool) error {
+	resp, err := p.API.Volumes().ListSnapshotAttachments(ctx, &pb.ListSnapshotAttachmentsRequest{Snapshot: id})
+	if err != nil {
+		return ignoreNotFound(err)
+	}
+	return p.detachHosts(ctx, resp.GetAttachments(), isSelected, func(host string) (response, error) {
+		return p.API.Volumes().DetachSnapshot(ctx, &pb.DetachSnapshotRequest{Snapshot: id, Host: host})
+	})
+}
+
+func (p *Plugin) detachHosts(ctx context.Context, all []*pb.Attachment, isSelected func(string) bool, detach func(host string) (response, error)) error {
+	for _, a := range all {
+		if !isSelected(a.GetHost()) {
+			continue
+		}
+		resp, err := detach(a.GetHost())
+		if err == nil {
+			err = p.wait(ctx, resp)
+		}
+		if ignoreNotFound(err) != nil {
+			return err
+		}
+	}
+	return nil
+}

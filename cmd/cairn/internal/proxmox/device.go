@@ -1,0 +1,131 @@
+package proxmox
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/rpc/attach"
+)
+
+const (
+	// runDir contains the locks, and the copies of the client configurations.
+	runDir = "/run/cairn/proxmox"
+	// closeTimeout is how long udev, a lazy unmount or an exiting QEMU may take to close a device.
+	closeTimeout = 10 * time.Second
+	pollInterval = 50 * time.Millisecond
+)
+
+// withLock excludes the other processes of this host that use the same name.
+func withLock(ctx context.Context, name string, run func() error) error {
+	if err := os.MkdirAll(runDir, 0o700); err != nil {
+		return err
+	}
+	file, err := os.OpenFile(filepath.Join(runDir, name+".lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	isHeld := func(err error) bool { return errors.Is(err, unix.EWOULDBLOCK) }
+	err = retry(ctx, pollInterval, isHeld, func() error { return unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
+	if isHeld(err) {
+		return fmt.Errorf("%s: another task of this host is changing it: %w", name, cairn.ErrBusy)
+	}
+	if err != nil {
+		return fmt.Errorf("lock of %s: %w", name, err)
+	}
+	return run()
+}
+
+// readLink returns the ID of the volume or snapshot behind a link, or "" if there is no link.
+func readLink(link string) (string, error) {
+	target, err := os.Readlink(link)
+	if errors.Is(err, fs.ErrNotExist) {
+		return "", nil
+	}
+	return strings.TrimPrefix(target, attach.StablePath("")), err
+}
+
+func removeDeviceWhenClosed(ctx context.Context, id string) error {
+	patience, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	isOpen := func(err error) bool { return errors.Is(err, cairn.ErrInUse) }
+	return retry(patience, 4*pollInterval, isOpen, func() error { return removeDevice(ctx, id) })
+}
+
+// removeDevice returns cairn.ErrInUse while the device is mounted or open.
+func removeDevice(ctx context.Context, id string) error {
+	device, err := attach.Find(id)
+	if err == nil && device != "" {
+		err = checkClosed(device, id)
+	}
+	if err != nil {
+		return err
+	}
+	return attach.Disconnect(ctx, id)
+}
+
+// checkClosed finds programs such as QEMU, which open a device without O_EXCL. It ignores the relay,
+// which has the ID as an argument.
+func checkClosed(device, id string) error {
+	descriptors, err := filepath.Glob("/proc/[0-9]*/fd/*")
+	if err != nil {
+		return err
+	}
+	for _, descriptor := range descriptors {
+		// Both reads fail if the process has exited meanwhile.
+		if target, err := os.Readlink(descriptor); err != nil || target != device {
+			continue
+		}
+		process := filepath.Dir(filepath.Dir(descriptor))
+		line, err := os.ReadFile(process + "/cmdline")
+		if args := strings.Split(string(line), "\x00"); err == nil && !slices.Contains(args, id) {
+			return fmt.Errorf("%s is %w by process %s (%.40s)", device, cairn.ErrInUse, filepath.Base(process), args[0])
+		}
+	}
+	return nil
+}
+
+// flushDevice writes this host's cache of a volume, if it has a device.
+func flushDevice(id string) error {
+	device, err := attach.Find(id)
+	if err != nil || device == "" {
+		return err
+	}
+	file, err := os.Open(device)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return file.Sync()
+}
+
+// awaitDeviceSize returns when this host's device of a volume, if it has one, has grown.
+func awaitDeviceSize(ctx context.Context, id string, size int64) error {
+	device, err := attach.Find(id)
+	if err != nil || device == "" {
+		return err
+	}
+	file, err := os.Open(device)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	return retry(ctx, pollInterval, isTransient, func() error {
+		current, err := file.Seek(0, io.SeekEnd)
+		if err != nil || current >= size {
+			return err
+		}
+		return fmt.Errorf("%s: still has %d bytes, but its volume has %d; repeat the resize: %w", device, current, size, cairn.ErrTimeout)
+	})
+}

@@ -1,0 +1,132 @@
+package proxmox
+
+import (
+	"bytes"
+	"context"
+	"crypto/x509"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// Streams have Proxmox's format raw+size: the size in 8 bytes, little-endian, and then the data.
+
+const (
+	chunkSize = 1 << 20
+	// stepTimeout bounds each step of a transfer, which as a whole has no deadline.
+	stepTimeout = 2 * time.Minute
+)
+
+// importDisk uses an import task, so that the cluster deletes the volume if this process dies.
+func (p *Plugin) importDisk(ctx context.Context) (_ string, err error) {
+	var size int64
+	if err := binary.Read(p.Stdin, binary.LittleEndian, &size); err != nil {
+		return "", fmt.Errorf("import: the stream has no header: %w", err)
+	}
+	if err := cairn.CheckSize(size); err != nil {
+		return "", fmt.Errorf("import: the stream is not in the format raw+size: %w", err)
+	}
+	start := func() (*pb.ImportVolumeResponse, error) {
+		return p.API.Volumes().ImportVolume(ctx, &pb.ImportVolumeRequest{
+			Name: p.volumeName(p.Disk), Size: roundToSectors(size), Type: p.Type, Protocol: string(cairn.ProtocolNBD),
+		})
+	}
+	resp, err := start()
+	if errors.Is(err, cairn.ErrExists) && p.CanRename {
+		kind, _, _ := strings.Cut(p.Disk, "-")
+		p.Guest = ownerOf(p.Disk)
+		if p.Disk, err = p.findFreeName(ctx, kind); err == nil {
+			resp, err = start()
+		}
+	}
+	if err != nil {
+		return "", err
+	}
+	err = p.API.Transfer(ctx, resp.GetTask(), func(ctx context.Context, a *pb.Attachment) error { return p.writeVolume(ctx, a, size) })
+	if err != nil || !isTemplate(p.Disk) {
+		return p.Disk, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	if err := p.createSnapshot(ctx, resp.GetVolume().GetId(), templateSnapshot); err != nil {
+		return "", p.discard(ctx, resp.GetVolume().GetId(), err)
+	}
+	return p.Disk, nil
+}
+
+// writeVolume copies the stream to a new volume, and omits chunks of zeros.
+func (p *Plugin) writeVolume(ctx context.Context, attachment *pb.Attachment, size int64) error {
+	ca := x509.NewCertPool()
+	ca.AppendCertsFromPEM(p.CA) // The client has validated it.
+	urls := attachment.GetUrls()
+	if len(urls) == 0 {
+		return fmt.Errorf("%s: is not served: %w", p.Disk, cairn.ErrUnavailable)
+	}
+	server, err := nbd.Dial(ctx, urls[len(urls)-1], ca, stepTimeout)
+	if err != nil {
+		return fmt.Errorf("%s: %w", p.Disk, err)
+	}
+	defer server.Close()
+	buffer, zeros := make([]byte, chunkSize), make([]byte, chunkSize)
+	for offset := int64(0); offset < size; offset += chunkSize {
+		chunk := buffer[:min(chunkSize, size-offset)]
+		if n, err := io.ReadFull(p.Stdin, chunk); err != nil {
+			return fmt.Errorf("import: the stream ends after %d of %d bytes: %w", offset+int64(n), size, err)
+		}
+		if !bytes.Equal(chunk, zeros[:len(chunk)]) {
+			err = server.Write(chunk, offset)
+		}
+		if err := errors.Join(err, ctx.Err()); err != nil {
+			return fmt.Errorf("%s: %w", p.Disk, err)
+		}
+	}
+	return nil
+}
+
+// exportDisk reads a local device, which unlike an export task also works for a disk that is active.
+func (p *Plugin) exportDisk(ctx context.Context) (err error) {
+	link := p.linkPath(p.Snapshot)
+	active, err := readLink(link)
+	if err != nil {
+		return err
+	}
+	if active == "" {
+		defer func() {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
+			defer cancel()
+			if err := p.deactivate(ctx, p.Snapshot); err != nil {
+				p.Notef("%s: remains active: %v", p.Disk, err)
+			}
+		}()
+	}
+	activation, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	if err := p.activate(activation); err != nil {
+		return err
+	}
+	device, err := os.Open(link)
+	if err != nil {
+		return err
+	}
+	defer device.Close()
+	size, err := device.Seek(0, io.SeekEnd)
+	if err == nil {
+		err = binary.Write(p.Stdout, binary.LittleEndian, size)
+	}
+	for offset, buffer := int64(0), make([]byte, chunkSize); err == nil && offset < size; offset += chunkSize {
+		chunk := buffer[:min(chunkSize, size-offset)]
+		if _, err = device.ReadAt(chunk, offset); err == nil {
+			_, err = p.Stdout.Write(chunk)
+		}
+		err = errors.Join(err, ctx.Err())
+	}
+	return err
+}
