@@ -40,7 +40,8 @@ type leaseRenewer struct {
 type clientHost struct {
 	clients             map[uint64]bool
 	heardAt, lastOpenAt time.Time // last data from the address; last sight of a connection
-	isAway              bool      // whether its leases are being renewed
+	renewedAt           time.Time
+	isAway              bool // whether its leases are being renewed
 }
 
 func (c Config) newLeaseRenewer() *leaseRenewer {
@@ -154,10 +155,11 @@ func (r *leaseRenewer) selectOverdue(silences map[netip.Addr]time.Duration) (cli
 		// A program that exits closes its connection. A host that returns resets it, and reconnects.
 		case !isOpen && !h.isAway:
 		default:
-			// The last renewal must last until the end of the absence.
-			interval := r.lease / 4
-			if h.isAway = silence < r.absence-r.lease+interval; h.isAway {
-				clients, wait = slices.AppendSeq(clients, maps.Keys(h.clients)), min(wait, interval)
+			// An idle client may have been silent for two thirds of its lease before the outage.
+			end := h.heardAt.Add(r.lease*2/3 + r.absence)
+			if h.isAway = now.Before(end) && h.renewedAt.Add(r.lease).Before(end); h.isAway {
+				h.renewedAt = now
+				clients, wait = slices.AppendSeq(clients, maps.Keys(h.clients)), min(wait, r.lease/4)
 			}
 		}
 	}

@@ -34,7 +34,7 @@ func (c cable) Write(data []byte) (int, error) {
 func TestNativeUnreachableClientKeepsLock(t *testing.T) {
 	n := newNativeFixture(t)
 	n.requireNoError(n.e.Close())
-	n.config.Grace, n.config.Absence = ganesha.DefaultConfig().Grace, 35*time.Second
+	n.config.Grace, n.config.Absence = ganesha.DefaultConfig().Grace, 28*time.Second
 	n.openExporter()
 	n.spec.Rules = []cairn.AccessRule{{ID: "r1", Kind: cairn.AccessIP, Who: "127.0.0.0/24", Level: cairn.AccessRW}}
 	n.mustExport(n.spec)

@@ -1,6 +1,7 @@
 package ganesha
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -23,20 +24,22 @@ func TestLeasesAreRenewedOnlyForUnreachableHosts(t *testing.T) {
 		// The host sends data at this interval, and has a connection until closesAt.
 		interval, closesAt time.Duration
 		// The lease of a client that is silent itself expires up to 3 s after want.
-		want time.Duration
+		want  time.Duration
+		grace time.Duration // 0 for the default
 	}{
-		"unreachable":              {[]string{registered4}, never, never, 90 * time.Second},
-		"log of Ganesha 6":         {[]string{registered6}, never, never, 90 * time.Second},
-		"reset during the outage":  {[]string{registered4}, never, 30 * time.Second, 90 * time.Second},
-		"program has exited":       {[]string{registered4}, never, time.Second, 10 * time.Second},
-		"dead client of idle host": {[]string{registered4}, 6700 * time.Millisecond, never, 10 * time.Second},
-		"client has unmounted":     {[]string{registered4, destroyed}, never, never, 10 * time.Second},
-		"client has expired":       {[]string{registered4, expired}, never, never, 10 * time.Second},
+		"unreachable":              {[]string{registered4}, never, never, 86 * time.Second, 0},
+		"log of Ganesha 6":         {[]string{registered6}, never, never, 86 * time.Second, 0},
+		"reset during the outage":  {[]string{registered4}, never, 30 * time.Second, 86 * time.Second, 0},
+		"longest grace period":     {[]string{registered4}, never, never, 204 * time.Second, maxGrace},
+		"program has exited":       {[]string{registered4}, never, time.Second, 10 * time.Second, 0},
+		"dead client of idle host": {[]string{registered4}, 6700 * time.Millisecond, never, 10 * time.Second, 0},
+		"client has unmounted":     {[]string{registered4, destroyed}, never, never, 10 * time.Second, 0},
+		"client has expired":       {[]string{registered4, expired}, never, never, 10 * time.Second, 0},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				config := DefaultConfig()
-				config.Logger = slog.New(slog.DiscardHandler)
+				config.Grace, config.Logger = cmp.Or(tc.grace, config.Grace), slog.New(slog.DiscardHandler)
 				r, start := config.newLeaseRenewer(), time.Now()
 				expiry := r.lease
 				r.listSilences = func() (map[netip.Addr]time.Duration, error) {

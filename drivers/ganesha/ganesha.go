@@ -54,7 +54,7 @@ type Config struct {
 	// Grace is the period after a start in which clients may reclaim their open files, and no other
 	// files can be opened.
 	Grace time.Duration
-	// Absence is how long an unreachable client keeps its locks, if that is longer than its lease.
+	// Absence is how long a client may be unreachable and keep its locks.
 	Absence time.Duration
 	// Silence is how long Ganesha may fail health checks before it is killed and restarted.
 	Silence time.Duration
@@ -83,7 +83,7 @@ type Dedicated struct {
 
 // DefaultConfig returns the default configuration.
 func DefaultConfig() Config {
-	return Config{Binary: "ganesha.nfsd", Root: "/srv/cairn", Port: nfsPort, Squash: SquashNone, Grace: 15 * time.Second, Absence: 90 * time.Second, Silence: time.Minute}
+	return Config{Binary: "ganesha.nfsd", Root: "/srv/cairn", Port: nfsPort, Squash: SquashNone, Grace: 15 * time.Second, Absence: 80 * time.Second, Silence: time.Minute}
 }
 
 // Exporter implements drivers.Exporter. From the first Export until Close one goroutine keeps
