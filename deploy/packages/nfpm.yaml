@@ -25,6 +25,9 @@ contents:
   - {src: bin/packages/root/usr, dst: /usr, type: tree}
   - {src: deploy/packages/cairn.toml, dst: /etc/cairn/cairn.toml, type: config|noreplace}
   - {src: deploy/packages/needrestart.conf, dst: /etc/needrestart/conf.d/cairn.conf, type: config|noreplace}
+deb:
+  triggers:
+    activate_noawait: [pve-api-updates] # Proxmox reloads its daemons, and with them the plugin.
 scripts:
   postinstall: deploy/packages/scripts/installed
   preremove: deploy/packages/scripts/remove
