@@ -67,8 +67,9 @@ func (s *Service) serve(ctx context.Context) error {
 	if err := os.MkdirAll(disk.Dir, 0o755); err != nil {
 		return err
 	}
-	// systemd runs Stop only for a unit that has been ready.
-	if device, err := Find(s.Relay.Volume); err == nil && device != "" {
+	// systemd runs Stop only for a unit that has been ready. An iSCSI disk gets ready without the
+	// cluster, and must have its settings first.
+	if device, err := disk.Find(s.Relay.Volume); err == nil && device != "" {
 		s.notify("READY=1")
 	}
 	giveUp := time.AfterFunc(bootTimeout, func() {
