@@ -35,6 +35,9 @@ func TestStablePathFollowsItsDisk(t *testing.T) {
 				t.Errorf("%s: still exists (%v)", path, err)
 			}
 		}
+		c.runCLI("volume", "attach", "db", "--permanent").expectFailure(t, exitUsage, "add --here")
+		c.runCLI("volume", "attach", "db", "--here", "--permanent", "--incoming").expectFailure(t, exitUsage, "cannot be combined")
+		c.runCLI("volume", "attach", "db", "--here", "--permanent").expectFailure(t, exitPrecondition, "needs systemd")
 		defer c.runCLI("volume", "detach", "db", "--here")
 		device := connect()
 		csitest.Must(t, errors.Join(os.Symlink("../../nbd4000", stale), os.Symlink("../../"+filepath.Base(device), reused)))

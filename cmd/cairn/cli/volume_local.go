@@ -147,7 +147,8 @@ func (r *runner) serveDisk(ctx context.Context, relay *attach.Relay, isForGuest 
 	if relay.IsSnapshot {
 		return &messageError{fmt.Sprintf("snapshot %s: %v", relay.Volume, err), cairn.ErrNotFound}
 	}
-	return &messageError{fmt.Sprintf("volume %[1]s: %[2]v; it was detached, or another host has taken it over; see: cairn volume attachments %[1]s", relay.Volume, err), cairn.ErrNotFound}
+	return &messageError{fmt.Sprintf("volume %s: %v; it was detached, or another host has taken it over; see: cairn volume attachments %s",
+		relay.Volume, err, relay.Volume), cairn.ErrNotFound}
 }
 
 func (a *App) newVolumeDiskCmd() *cobra.Command {
