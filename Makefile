@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test guest-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
 
 all: build
 
@@ -72,6 +72,10 @@ packages-test: build ## test the deb and its installation page under a real syst
 	deploy/packages/build "$$(dpkg --print-architecture)"
 	deploy/packages/test
 
+guest-test: build ## run guests under libvirt on real systemd (root); PARTS selects pair, three or disks
+	deploy/packages/build "$$(dpkg --print-architecture)"
+	for part in $(or $(PARTS),disks pair three); do deploy/packages/test guest-$$part || exit; done
+
 demo: build ## start three servers, kill the leader and a storage node, and verify every byte
 	bin/cairn-demo
 
@@ -83,7 +87,7 @@ test: ## run the unit tests; UNIT selects packages
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
-	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' test-kubernetes bench-check lab-test reboots-test lab-sweep; do \
+	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' guest-test test-kubernetes bench-check lab-test reboots-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status

@@ -5,6 +5,7 @@
 work=$(mktemp -d)
 output=$work/output
 declare -A init=() # process ID of each machine's systemd
+declare -A booting=()
 cgroups=()
 disks=()
 
@@ -62,24 +63,39 @@ has_booted() {
 # machine NAME ROOT [OPTION...]: boots ROOT.tar, with the package in /root. The machine PREFIX-NAME replaces
 # NAME, and has its host name.
 machine() {
-  local name=$1 root=$work/$1 release=${releases[-1]} parent groups=()
+  local name=$1 root=$work/$1 release=${releases[-1]}
   [[ $name != *1 ]] || release=${releases[0]}
   mkdir "$root"
   tar -C "$root" -xf "$(store "$release")/$2.tar"
   : >"$root/etc/machine-id"
   echo "${name##*-}" >"$root/etc/hostname"
   cp "$deb" "$root/root"
+  printf '%s\n' "${@:3}" | sed '/^$/d' >"$work/$name.options"
+  boot "$name"
+}
+
+# start_machine NAME switches a machine on, also one that has run before. booting[NAME] is its process.
+start_machine() {
+  local name=$1 root=$work/$1 parent groups=() options
+  mapfile -t options <"$work/$name.options"
   # In a shared cgroup, each systemd would treat the other machines' units as its own.
   # The name is the same in both hierarchies, or systemd-nspawn would create a third cgroup.
-  for parent in $(own_cgroups); do groups+=("$parent/cairn-$name-${work##*.}"); done
+  for parent in $(own_cgroups); do groups+=("$parent/cairn-$name-${#cgroups[@]}-${work##*.}"); done
   mkdir "${groups[@]}"
   cgroups+=("${groups[@]}")
   (
     for parent in "${groups[@]}"; do echo 0 >"$parent/cgroup.procs"; done
     exec systemd-nspawn --directory "$root" --machine "$name" --boot --register=no --keep-unit --console=pipe --resolv-conf=off \
-      --link-journal=no --capability=CAP_IPC_LOCK,CAP_NET_ADMIN --system-call-filter='open_by_handle_at quotactl quotactl_fd' "${@:3}"
+      --link-journal=no --capability=CAP_IPC_LOCK,CAP_NET_ADMIN --system-call-filter='open_by_handle_at quotactl quotactl_fd' "${options[@]}"
   ) </dev/null >"$work/$name.console" 2>&1 &
-  await "$name to boot" has_booted "$name" $!
+  booting[$name]=$!
+}
+
+# boot NAME... switches machines on together, and waits for them.
+boot() {
+  local name
+  for name; do start_machine "$name"; done
+  for name; do await "$name to boot" has_booted "$name" "${booting[$name]}"; done
 }
 
 # storage_machine NAME BRIDGE ADDRESS [OPTION...] boots storage.tar in its own network namespace,
@@ -89,8 +105,9 @@ storage_machine() {
   ip link add "$1" master "$2" up type veth peer name eth0 netns "$1"
   ip -n "$1" address add "$3" dev eth0
   ip -n "$1" link set eth0 up
-  machine "$1" storage --network-namespace-path "/run/netns/$1" --bind /dev/fuse --bind /dev/loop-control "${@:4}"
-  on "$1" <<<'for n in {0..255}; do mknod -m 600 "/dev/loop$n" b 7 "$n"; done' # a container has no devtmpfs
+  machine "$1" "${storage_root:-storage}" --network-namespace-path "/run/netns/$1" --bind /dev/fuse --bind /dev/loop-control "${@:4}"
+  # A container has no devtmpfs.
+  on "$1" <<<'for n in {0..255}; do echo "b /dev/loop$n 600 - - - 7:$n"; done >/etc/tmpfiles.d/loop.conf; systemd-tmpfiles --create loop.conf'
 }
 
 # power_off NAME cuts the power of a storage machine.

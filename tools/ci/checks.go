@@ -109,6 +109,7 @@ func suites(t *tree) []suite {
 			"rpc/attach", "deploy/lab/reboots", "deploy/lab/reboots-guest",
 		}, uses: []string{server, "deploy/lab/image", "deploy/packages/cairn.service"}},
 		debSuite("bookworm"), debSuite("trixie"), debSuite("mixed"),
+		guestSuite("disks"), guestSuite("pair"), guestSuite("three"),
 		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
 			"deploy/kubernetes", "rpc/csi", "docs/kubernetes.md",
 		}},
@@ -132,6 +133,15 @@ func debSuite(release string) suite {
 			"docs/tutorial.md", "docs/two-servers.md",
 			"docs/operations/nodes.md", "docs/operations/disaster.md", "docs/operations/ca.md", "docs/operations/monitoring.md",
 		},
+	}
+}
+
+// guestSuite returns a part of the test with libvirt.
+func guestSuite(part string) suite {
+	return suite{
+		check: check{name: "guest/" + part, args: []string{"guest-test", "PARTS=" + part}, retry: retryAll, isScript: true},
+		own:   []string{"deploy/packages", "cmd/cairn/internal/libvirt", "cmd/cairn/cli/volume_libvirt.go", "rpc/attach", "docs/virtual-machines.md"},
+		uses:  []string{server},
 	}
 }
 

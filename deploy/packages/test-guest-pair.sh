@@ -1,0 +1,8 @@
+# shellcheck shell=bash disable=SC2154 # the script `test` sets the variables
+# Part of the package test: a guest on two servers and a witness.
+
+# shellcheck source=deploy/packages/hypervisors.sh
+source "$here/hypervisors.sh"
+site pair
+# shellcheck source=deploy/packages/guest.sh
+source "$here/guest.sh"
