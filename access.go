@@ -33,10 +33,17 @@ type AccessRule struct {
 	// IncomingOrder is positive for a host that only reads until it takes the volume over. It then
 	// replaces the hosts with a lower value.
 	IncomingOrder uint64 `json:",omitempty" since:"11"`
+	// Machine tells hosts with the same name apart. It is empty unless the host has reported it.
+	Machine string `json:",omitempty" since:"11"`
 }
 
 // IsIncoming reports whether the host must take the volume over before it can write.
 func (r *AccessRule) IsIncoming() bool { return r.IncomingOrder > 0 }
+
+// IsOfOtherMachine reports whether the rule's machine and the given one are both known, and differ.
+func (r *AccessRule) IsOfOtherMachine(machine string) bool {
+	return r.Machine != "" && machine != "" && r.Machine != machine
+}
 
 // AccessKind specifies how an access rule identifies a client.
 type AccessKind string

@@ -38,6 +38,8 @@ func TestIncomingHostReplacesOnlyEarlierOnes(t *testing.T) {
 		"another host's attachment":  {script: first + join("b") + "allow s-db host c rw id=b takeover=yes", hosts: "a [b]", err: cairn.ErrNotFound},
 		"plain request beside":       {script: first + join("b") + "allow s-db host b rw", hosts: "a [b]", err: cairn.ErrInUse},
 		"plain request alone":        {script: first + join("b") + "deny a;" + settle + "allow s-db host b rw", hosts: "b"},
+		"same name, same machine":    {script: "allow s-db host a rw machine=x; allow s-db host a rw machine=x; allow s-db host a rw", hosts: "a"},
+		"same name, other machine":   {script: first + "allow s-db host a rw machine=x; allow s-db host a rw machine=y", hosts: "a", err: cairn.ErrExists},
 		"no relay":                   {script: first + "allow s-db host b rw incoming=yes", hosts: "a", err: cairn.ErrNotSupported},
 		"reader":                     {script: first + "allow s-db host b ro id=b replays=yes incoming=yes;" + write("b"), hosts: "a [b]", err: cairn.ErrPrecondition},
 		"during an export":           {script: "export s-db lease=100;" + "allow s-db host b rw replays=yes incoming=yes", hosts: "export-t1", err: cairn.ErrBusy},

@@ -468,6 +468,11 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 		row.ReplaysWrites, old = false, &row
 		putRow(tx, tx.rules, old)
 	}
+	if old != nil && old.Machine == "" && rule.Machine != "" {
+		row := *old
+		row.Machine, old = rule.Machine, &row
+		putRow(tx, tx.rules, old)
+	}
 	if old == nil || old.State.Denied() || old.State == cairn.RuleError || old.Level == rule.Level {
 		return tx.grantRule(to, old, rule)
 	}

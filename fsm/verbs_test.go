@@ -432,6 +432,7 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 	}
 	r.Initiator, r.Consumer = a.takeValue("initiator", ""), a.takeValue("consumer", "")
 	r.ReplaysWrites = a.takeValue("replays", "") != ""
+	r.Machine = a.takeValue("machine", "")
 	if a.takeValue("incoming", "") != "" {
 		r.IncomingOrder = 1
 	}

@@ -77,6 +77,11 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 			return err
 		}
 	}
+	if r.Machine != "" {
+		if err := cairn.CheckName("machine", r.Machine); err != nil {
+			return err
+		}
+	}
 	r.ReplaysWrites = r.ReplaysWrites && to.share.Protocol.Traits().ReportsLosses
 	switch {
 	case !to.share.Protocol.Traits().Initiators:
@@ -116,6 +121,9 @@ func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) err
 	}
 	if old != nil && old.State.Denied() {
 		return wrapf(cairn.ErrBusy, "%s: is being detached from host %s; try again when it is", to.ref(), old.Who)
+	}
+	if old != nil && old.IsOfOtherMachine(rule.Machine) {
+		return wrapf(cairn.ErrExists, "%s: is attached to another machine with the name %s; give each host its own name, or detach the volume if that machine is gone", to.ref(), old.Who)
 	}
 	if to.snapshot != nil {
 		return nil // Its hosts only read.

@@ -3,6 +3,7 @@ package systemtest
 import (
 	"errors"
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -46,6 +47,16 @@ func TestIncomingHostTakesVolumeOver(t *testing.T) {
 		h.mustSucceed(errors.Join(device.Sync(), device.Close()))
 		h.mustRun(nil, "volume", "detach", "db", "--here")
 		h.overwriteRange(url, 2, 0, 4096)
+
+		// Neither a twin with this machine's name nor another level may disturb the device.
+		device = openIncoming()
+		h.runCLI("volume", "attach", "db", "--here", "--incoming", "--read-only").expectFailure(t, 4, "to change its level")
+		twinID := filepath.Join(t.TempDir(), "machine-id")
+		h.mustSucceed(os.WriteFile(twinID, []byte("0123456789abcdef0123456789abcdef\n"), 0o600))
+		h.mustSucceed(unix.Mount(twinID, "/etc/machine-id", "", unix.MS_BIND, ""))
+		twin := h.runCLI("volume", "attach", "db", "--here", "--incoming")
+		h.mustSucceed(errors.Join(unix.Unmount("/etc/machine-id", 0), device.Close()))
+		twin.expectFailure(t, 4, "another machine with the name")
 
 		// The source may detach before the target writes, as with libvirt.
 		device = openIncoming()

@@ -104,6 +104,12 @@ func readUnit(id string) (text string, options Options, err error) {
 	return text, options, errors.Join(runtimeErr, err)
 }
 
+// IsPermanent reports whether each boot connects the disk of a volume or snapshot.
+func IsPermanent(id string) (bool, error) {
+	_, options, err := readUnit(id)
+	return options.IsPermanent, err
+}
+
 // connect returns the disk's device, and makes the unit own it.
 func (u *unit) connect(ctx context.Context, attachment *pb.Attachment) (device string, err error) {
 	text, old, err := readUnit(u.id)

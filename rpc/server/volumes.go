@@ -71,6 +71,9 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 				rule = cairn.AccessRule{ID: cairn.RuleID(id), Share: volume.ID, Kind: cairn.AccessHost, Who: rule.Who}
 				return &fsm.AllowAccess{Rule: rule, IsTakeover: true}, nil
 			}
+			if v.CommandVersion() >= fsm.IncomingHostsVersion {
+				rule.Machine = req.GetMachine()
+			}
 			if req.GetIncoming() {
 				rule.IncomingOrder = 1 // The state machine assigns the position.
 			}
@@ -142,6 +145,9 @@ func (s *volumeService) DetachVolume(ctx context.Context, req *pb.DetachVolumeRe
 			}
 			if found, err = findAttachment(volume.Ref(), v.RulesOf(volume.ID, ""), req.GetHost()); err != nil {
 				return nil, err
+			}
+			if found.IsOfOtherMachine(req.GetMachine()) {
+				return nil, fmt.Errorf("%s: is attached to another machine with the name %s: %w", volume.Ref(), found.Who, cairn.ErrNotFound)
 			}
 			return &fsm.DenyAccess{Rule: found.ID}, nil
 		},
@@ -240,8 +246,8 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	rules := slices.Collect(q.view.RulesOf(s.ID, ""))
 	for _, rule := range rules {
 		f.addLine("attachment", "host %s, %s, %s, created %s ago", rule.Who, rule.Level, rule.State, q.formatAge(rule.CreatedAt))
-		if rule.IsIncoming() && len(rules) > 1 {
-			f.addLine("incoming", "the first write of host %s detaches the hosts that were attached before it", rule.Who)
+		if rule.IsIncoming() && !rule.State.Denied() {
+			f.addLine("incoming", "host %s has not written yet, and its first write detaches earlier hosts; if a migration to it has failed: cairn volume detach %s --host %s --project %s", rule.Who, s.Name, rule.Who, s.Project)
 		}
 	}
 	for rule := range q.view.AllRulesOf(s.ID) {
@@ -265,7 +271,7 @@ func (q *explainer) explainAttachments(f *facts, s *cairn.Share) {
 	case len(rules) == 0 && len(q.view.ReservationsOf(s.ID)) > 0:
 	case len(rules) == 0:
 		f.addLine("attachment", "none; to attach it: cairn volume attach %s --project %s", s.Name, s.Project)
-	case kind != nil && !kind.MultiAttach() && !rules[0].State.Denied():
+	case kind != nil && !kind.MultiAttach() && !rules[0].State.Denied() && !slices.ContainsFunc(rules, (*cairn.AccessRule).IsIncoming):
 		f.addLine("other hosts", "are rejected, because type %s allows one host at a time; to detach this one: cairn volume detach %s --host %s --project %s", kind.Name, s.Name, rules[0].Who, s.Project)
 	}
 	if active := q.view.Replica(s.Active); active != nil && s.Status == cairn.StatusAvailable && len(activeExportLocations(active)) == 0 {

@@ -195,8 +195,9 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	return cmd
 }
 
-// warnAboutLevelChange warns if a request changes the level of an existing attachment.
-func (r *runner) warnAboutLevelChange(ctx context.Context, volume *pb.Share, in *pb.AttachVolumeRequest) error {
+// checkLevelChange warns if a request changes the level of an existing attachment. It rejects that
+// for a disk of this machine, whose device cannot follow the change.
+func (r *runner) checkLevelChange(ctx context.Context, volume *pb.Share, in *pb.AttachVolumeRequest) error {
 	existing, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: volume.GetId()})
 	if err != nil {
 		return err
@@ -204,6 +205,15 @@ func (r *runner) warnAboutLevelChange(ctx context.Context, volume *pb.Share, in 
 	for _, old := range existing.GetAttachments() {
 		if old.GetHost() != in.GetHost() || old.GetLevel() == in.GetLevel() || cairn.RuleState(old.GetState()).Denied() {
 			continue
+		}
+		if own, _ := r.Hostname(); own == old.GetHost() { // Without a name, this machine has no attachment.
+			switch device, err := attach.Find(volume.GetId()); {
+			case err != nil:
+				return err
+			case device != "":
+				return preconditionf("%s: is the %s disk %s of this machine; to change its level, first run: %s",
+					shareRef(volume), old.GetLevel(), device, r.suggestCommand("cairn volume detach %s --here", in.GetVolume()))
+			}
 		}
 		effect := "programs that use it can no longer write; to undo this, attach it again without --read-only"
 		if in.GetLevel() == string(cairn.AccessRW) {
@@ -215,7 +225,7 @@ func (r *runner) warnAboutLevelChange(ctx context.Context, volume *pb.Share, in 
 }
 
 func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.AttachVolumeRequest, here bool, format attachFormat) error {
-	if err := r.warnAboutLevelChange(ctx, volume, in); err != nil {
+	if err := r.checkLevelChange(ctx, volume, in); err != nil {
 		return err
 	}
 	in.ReplaysWrites = here
@@ -266,7 +276,11 @@ func (r *runner) printAttachment(ctx context.Context, ref string, attachment *pb
 // attachAndWait attaches a volume and waits until the host can connect. The attachment may exist
 // even if an error is returned.
 func (r *runner) attachAndWait(ctx context.Context, in *pb.AttachVolumeRequest) (*pb.AttachVolumeResponse, error) {
-	in.Mutation = r.newMutationOptions()
+	machine, err := r.guestMachine()
+	if err != nil {
+		return nil, err
+	}
+	in.Mutation, in.Machine = r.newMutationOptions(), machine
 	resp, err := r.AttachVolume(ctx, in)
 	if err != nil {
 		return nil, err
@@ -333,7 +347,11 @@ func (r *runner) printDetached(ref, host string, resp proto.Message) error {
 
 // detachAndWait detaches a volume and waits until the host can no longer reach it.
 func (r *runner) detachAndWait(ctx context.Context, volume *pb.Share, host string) (*pb.DetachVolumeResponse, error) {
-	in := &pb.DetachVolumeRequest{Mutation: r.newMutationOptions(), Volume: volume.GetId(), Host: host}
+	machine, err := r.guestMachine()
+	if err != nil {
+		return nil, err
+	}
+	in := &pb.DetachVolumeRequest{Mutation: r.newMutationOptions(), Volume: volume.GetId(), Host: host, Machine: machine}
 	resp, err := r.DetachVolume(ctx, in)
 	if err != nil {
 		return nil, err

@@ -1,8 +1,14 @@
 package cli
 
 import (
+	"bytes"
 	"context"
+	"crypto/hmac"
+	"crypto/sha256"
 	"errors"
+	"fmt"
+	"io/fs"
+	"os"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -13,6 +19,7 @@ import (
 // attachGuestDisk makes an NBD volume a disk of this machine for a guest that starts or arrives, and
 // returns its device. Unless isIncoming is set, it fails while another host has the volume.
 func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host string, level cairn.AccessLevel, isIncoming bool) (device string, err error) {
+	r.flags.disk.IsForGuest = true
 	if err := r.detachAbandoned(ctx, volume, host); err != nil {
 		return "", err
 	}
@@ -22,7 +29,6 @@ func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host str
 	if err != nil {
 		return "", err
 	}
-	r.flags.disk.IsForGuest = true
 	return r.connectLocalDevice(ctx, resp.GetAttachment())
 }
 
@@ -48,4 +54,23 @@ func (r *runner) detachAbandoned(ctx context.Context, volume *pb.Share, host str
 		return nil
 	}
 	return err
+}
+
+// guestMachine identifies this machine if the command works on a guest's disk, because two
+// hypervisors with one name would share an attachment. It returns "" otherwise, or without an ID.
+func (r *runner) guestMachine() (string, error) {
+	if !r.flags.disk.IsForGuest {
+		return "", nil
+	}
+	id, err := os.ReadFile("/etc/machine-id")
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", fmt.Errorf("ID of this machine: %w", err)
+	}
+	if id = bytes.TrimSpace(id); len(id) == 0 {
+		return "", nil
+	}
+	// machine-id(5) asks programs to pass on only a keyed hash.
+	mac := hmac.New(sha256.New, id)
+	mac.Write([]byte("cairn attachment"))
+	return fmt.Sprintf("m%x", mac.Sum(nil)[:16]), nil
 }

@@ -31,7 +31,7 @@ type libvirtHook struct {
 	local    libvirt.Host
 	guest    libvirt.Guest
 	hostName string
-	isSaved  bool
+	savedAt  time.Time // when virsh managedsave stored the guest; zero if it has not
 }
 
 func (a *App) newVolumeLibvirtHookCmd() *cobra.Command {
@@ -59,7 +59,7 @@ func (r *runner) runLibvirtHook(ctx context.Context, operation string) error {
 	if h.local, err = libvirt.OpenHost("/"); err != nil {
 		return err
 	}
-	if h.isSaved, err = h.local.IsSaved(h.guest.Name); err != nil {
+	if h.savedAt, err = h.local.SavedAt(h.guest.Name); err != nil {
 		return err
 	}
 	switch operation {
@@ -168,7 +168,11 @@ func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libv
 	}
 	current := slices.DeleteFunc(resp.GetAttachments(), func(a *pb.Attachment) bool { return cairn.RuleState(a.GetState()).Denied() })
 	isOwn := func(a *pb.Attachment) bool { return a.GetHost() == h.hostName }
-	if h.isSaved && d.IsExclusive() && !slices.ContainsFunc(current, isOwn) {
+	isOlderThanSave := func(a *pb.Attachment) bool {
+		created, err := time.Parse(time.RFC3339, a.GetCreatedAt())
+		return isOwn(a) && err == nil && created.Before(h.savedAt)
+	}
+	if !h.savedAt.IsZero() && d.IsExclusive() && !slices.ContainsFunc(current, isOlderThanSave) {
 		return preconditionf("%s: was detached after guest %s was saved, so its saved memory may not match the disk; discard that: virsh managedsave-remove %s",
 			shareRef(volume), h.guest.Name, shellQuote(h.guest.Name))
 	}
@@ -208,8 +212,11 @@ func (h *libvirtHook) release(ctx context.Context) error {
 			if other, _, err := h.local.FindOtherUser(h.guest.Name, d.ID); err != nil || other != "" {
 				return err
 			}
+			if isPermanent, err := attach.IsPermanent(d.ID); err != nil || isPermanent {
+				return err
+			}
 			// QEMU has flushed. Another flush would block libvirt while the cluster is down.
-			if err := attach.DisconnectWithoutFlush(ctx, d.ID); err != nil || h.isSaved && d.IsExclusive() {
+			if err := attach.DisconnectWithoutFlush(ctx, d.ID); err != nil || !h.savedAt.IsZero() && d.IsExclusive() {
 				return err
 			}
 			return retryUntilServed(ctx, func() error { return h.detachDisk(ctx, d.ID) })

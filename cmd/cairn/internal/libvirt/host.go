@@ -82,10 +82,13 @@ func (h Host) definitionVersion(guest string) (string, error) {
 	return info.ModTime().UTC().Format(time.RFC3339Nano), nil
 }
 
-// IsSaved reports whether virsh managedsave has stored the guest's memory.
-func (h Host) IsSaved(guest string) (bool, error) {
-	_, err := os.Stat(filepath.Join(h.root, saveDir, guest+".save"))
-	return err == nil, ignoreMissing(err)
+// SavedAt returns when virsh managedsave has stored the guest's memory, or the zero time.
+func (h Host) SavedAt(guest string) (time.Time, error) {
+	info, err := os.Stat(filepath.Join(h.root, saveDir, guest+".save"))
+	if err != nil {
+		return time.Time{}, ignoreMissing(err)
+	}
+	return info.ModTime(), nil
 }
 
 // Claim makes a guest a user of its disks until Unclaim. libvirt writes the guest's status file

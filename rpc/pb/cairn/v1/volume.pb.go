@@ -478,7 +478,10 @@ type AttachVolumeRequest struct {
 	// The ID of the host's incoming attachment, which the relay passes before its first write. The
 	// hosts that were attached earlier are detached, and this one can write. Only volume and host
 	// are used with it.
-	TakeOver      string `protobuf:"bytes,11,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	TakeOver string `protobuf:"bytes,11,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
+	// Identifies the host's machine, in the form of a name. The request is rejected if another machine
+	// has attached the volume under the same host name.
+	Machine       string `protobuf:"bytes,12,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -590,6 +593,13 @@ func (x *AttachVolumeRequest) GetTakeOver() string {
 	return ""
 }
 
+func (x *AttachVolumeRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
+	}
+	return ""
+}
+
 // AttachVolumeResponse holds the attachment as it is now, most likely still "applying".
 type AttachVolumeResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -682,7 +692,9 @@ type DetachVolumeRequest struct {
 	// Project in which names are resolved; empty means the caller's.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Name of the host; may be empty if the volume has one attachment.
-	Host          string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
+	Host string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
+	// As in AttachVolumeRequest. If it is set, an attachment of another machine is not found.
+	Machine       string `protobuf:"bytes,5,opt,name=machine,proto3" json:"machine,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -741,6 +753,13 @@ func (x *DetachVolumeRequest) GetProject() string {
 func (x *DetachVolumeRequest) GetHost() string {
 	if x != nil {
 		return x.Host
+	}
+	return ""
+}
+
+func (x *DetachVolumeRequest) GetMachine() string {
+	if x != nil {
+		return x.Machine
 	}
 	return ""
 }
@@ -2161,7 +2180,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\xd7\x02\n" +
+	"\x04_tls\"\xf1\x02\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -2174,7 +2193,8 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\breattach\x18\t \x01(\bR\breattach\x12\x1a\n" +
 	"\bincoming\x18\n" +
 	" \x01(\bR\bincoming\x12\x1b\n" +
-	"\ttake_over\x18\v \x01(\tR\btakeOver\"\xc5\x01\n" +
+	"\ttake_over\x18\v \x01(\tR\btakeOver\x12\x18\n" +
+	"\amachine\x18\f \x01(\tR\amachine\"\xc5\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
@@ -2182,12 +2202,13 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12'\n" +
 	"\x0fservice_address\x18\x04 \x01(\tR\x0eserviceAddress\x12\x14\n" +
-	"\x05notes\x18\x05 \x03(\tR\x05notes\"\x8b\x01\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\xa5\x01\n" +
 	"\x13DetachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
-	"\x04host\x18\x04 \x01(\tR\x04host\"t\n" +
+	"\x04host\x18\x04 \x01(\tR\x04host\x12\x18\n" +
+	"\amachine\x18\x05 \x01(\tR\amachine\"t\n" +
 	"\x14DetachVolumeResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04host\x18\x02 \x01(\tR\x04host\x12\x14\n" +
