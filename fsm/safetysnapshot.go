@@ -10,11 +10,6 @@ import (
 // requests the snapshot and takes the lock, and the copy starts when the snapshot is available. So
 // no host writes between the two, and a revert undoes the restore.
 
-// IsInPlace reports whether a task, which may be nil, is a restore in place.
-func IsInPlace(t *cairn.Task) bool {
-	return t != nil && t.Kind == cairn.TaskRestore && t.Snapshot != ""
-}
-
 // addSafetySnapshot sets the snapshot and the first step of a task that is about to start.
 func (c *OverwriteVolume) addSafetySnapshot(tx *Tx, s *cairn.Share, task *cairn.Task) error {
 	if t := tx.Type(s.Type); !t.Snapshots || !t.Revert {

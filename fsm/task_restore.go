@@ -377,3 +377,8 @@ func (v *View) checkBackupToRestore(repository, backup string) error {
 	}
 	return checkText("backup", backup, maxMetadataKey, false)
 }
+
+// IsInPlace reports whether a task, which may be nil, is a restore in place.
+func IsInPlace(t *cairn.Task) bool {
+	return t != nil && t.Kind == cairn.TaskRestore && t.Snapshot != ""
+}

@@ -50,7 +50,7 @@ func TestIncomingHostTakesVolumeOver(t *testing.T) {
 
 		// Neither a twin with this machine's name nor another level may disturb the device.
 		device = openIncoming()
-		h.runCLI("volume", "attach", "db", "--here", "--incoming", "--read-only").expectFailure(t, 4, "to change its level")
+		h.runCLI("volume", "attach", "db", "--here", "--incoming", "--read-only").expectFailure(t, 5, "to change its level")
 		twinID := filepath.Join(t.TempDir(), "machine-id")
 		h.mustSucceed(os.WriteFile(twinID, []byte("0123456789abcdef0123456789abcdef\n"), 0o600))
 		h.mustSucceed(unix.Mount(twinID, "/etc/machine-id", "", unix.MS_BIND, ""))

@@ -24,6 +24,7 @@ in use. Any number of hosts can attach a snapshot. Until they are detached, it c
 		example:  "cairn snapshot attach volume/db before --here\ncairn snapshot attach volume/db before --host backup1",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
+			r.flags.disk.IsForGuest = format.name == attachAsLibvirt
 			if err := format.check(r, to.isHere); err != nil {
 				return err
 			}

@@ -155,6 +155,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err := format.check(r, target.isHere); err != nil {
 				return err
 			}
+			disk.IsForGuest = disk.IsForGuest || target.isHere && format.name == attachAsLibvirt
 			if err := r.setDiskOptions(disk, target.isHere, isIncoming); err != nil {
 				return err
 			}
@@ -255,7 +256,6 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 func (r *runner) printAttachment(ctx context.Context, ref string, attachment *pb.Attachment, here bool, format attachFormat, listing string) (err error) {
 	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
 	if here {
-		r.flags.disk.IsForGuest = r.flags.disk.IsForGuest || format.name == attachAsLibvirt
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
 			return err
 		}
