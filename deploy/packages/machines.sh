@@ -112,9 +112,13 @@ storage_machine() {
 
 # power_off NAME cuts the power of a storage machine.
 power_off() {
+  local disks
+  mapfile -t disks < <(find "/proc/${init[$1]}/root/dev" -path '*/disk/by-id/cairn-*' -lname '/dev/loop*' -printf '%l\n')
   ip link set "$1" down
   kill -KILL "${init[$1]}"
   unset "init[$1]"
+  # Loop devices belong to the shared kernel, and would outlast the machine.
+  ((${#disks[@]} == 0)) || losetup --detach "${disks[@]}"
 }
 
 # try NAME runs commands from stdin on a machine until one fails. It writes their output to $output.
