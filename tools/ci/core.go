@@ -102,7 +102,7 @@ func systemSuites(t *tree) (all []suite) {
 		shards[i%len(shards)] = append(shards[i%len(shards)], test)
 	}
 	for i, tests := range shards {
-		all = append(all, suite{check: systemCheck(fmt.Sprint(i+1), tests), packages: []string{"systemtest"}, uses: []string{".", "docs"}})
+		all = append(all, suite{check: systemCheck(fmt.Sprint(i+1), tests), packages: []string{"systemtest"}, uses: []string{".", "docs", "deploy/proxmox"}})
 	}
 	browser := check{name: "system/browser", args: []string{"build", "console-test"}, retry: retryUnpassed, isFrequent: true}
 	return append(all, suite{check: browser, own: []string{"console", "systemtest/browser"}, uses: []string{"."}})

@@ -37,7 +37,7 @@ sub taint {
 
 for my $call (map { $json->decode($_) } <STDIN>) {
     my ($method, $stream) = $call->{method} =~ /(\w+)/;
-    my @arguments = @{ taint($call->{arguments}) };
+    my @arguments = @{ taint($call->{arguments} // []) };
     for (grep { defined($_) && $_ eq '$FILE' } @arguments) {
         open($stream, $method eq 'volume_import' ? '<' : '>', $file) or die "$file: $!\n";
         $_ = $stream;

@@ -1,0 +1,384 @@
+package systemtest
+
+import (
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cairn-storage/cairn/chaos/local"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// TestProxmox replays the calls of Proxmox VE through the plugin, on two hosts and three servers.
+// Functions such as vdisk_clone are those of PVE::Storage, in the order in which qm, pct and vzdump
+// call them.
+func TestProxmox(t *testing.T) {
+	t.Parallel()
+	for _, path := range []string{"/dev/fuse", "/dev/loop-control", "/usr/bin/qemu-io"} {
+		if _, err := os.Stat(path); err != nil || os.Geteuid() != 0 {
+			t.Skipf("needs root and %s", path)
+		}
+	}
+	for release, apiVersion := range map[string]int{"8": 11, "9": 15} {
+		t.Run(release, func(t *testing.T) {
+			t.Parallel()
+			withNamespacesFor(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, 12*time.Minute, func(t *testing.T) {
+				c := newClusterWithConfig(t, local.Config{Executable: binary, Patience: 2})
+				c.mustSucceed(execCommand("ip", "link", "set", "lo", "up"))
+				c.mustSucceed(c.Start(t.Context(), 3))
+				site := c.newProxmoxSite(release, apiVersion)
+				a, b := site.bootHost("pve1"), site.bootHost("pve2")
+				for _, step := range []struct {
+					name string
+					run  func()
+				}{
+					{"manual", a.followManual},
+					{"settings", a.checkSettings},
+					{"snapshots", func() { a.checkSnapshots(b) }},
+					{"templates", func() { a.checkTemplates(b) }},
+					{"container", a.checkContainer},
+					{"special disks", a.checkSpecialDisks},
+					{"transfers", a.checkTransfers},
+					{"ownership", a.checkOwnership},
+					{"migration", func() { a.checkMigration(b) }},
+					{"outages", func() { a.checkOutages(b) }},
+				} {
+					// After a failure, a replay is no longer at the start of the next step.
+					if !t.Run(step.name, func(t *testing.T) { site.cluster = c.forSubtest(t); step.run() }) && site.source == "" {
+						break
+					}
+				}
+				site.cluster = c
+			})
+		})
+	}
+}
+
+// followManual leaves the storage vms, without disks.
+func (h *proxmoxHost) followManual() {
+	page, err := os.ReadFile("../docs/proxmox.md")
+	h.mustSucceed(err)
+	for _, block := range strings.Split(string(page), "```sh\n")[1:] {
+		block, _, _ = strings.Cut(block, "\n```")
+		for _, line := range strings.Split(block, "\n") {
+			switch words := strings.Fields(line); {
+			case words[0] == "pvesm":
+				h.must("%s", line)
+			case strings.HasPrefix(line, "cairn user create"):
+				h.createKeyring(words[len(words)-1], line)
+			case words[0] != "apt": // The tests of the package install it.
+				h.shell("CAIRN_CONFIG=%s %s", h.AdminFile(), line)
+			}
+		}
+	}
+	h.expectDisks("vms")
+}
+
+func (h *proxmoxHost) createKeyring(file, command string) {
+	h.shell("CAIRN_CONFIG=%s %s", h.AdminFile(), command)
+	h.defineKeyring(file)
+}
+
+// runAsAdmin runs a command of Cairn in the project of the storage vms.
+func (h *proxmoxHost) runAsAdmin(line string) {
+	h.t.Helper()
+	h.mustRun(nil, append(strings.Fields(h.expand(line)), "--project", "pve")...)
+}
+
+func (h *proxmoxHost) checkSettings() {
+	h.createKeyring("root.toml", "cairn user create root2 --role admin --out root.toml")
+	h.createKeyring("other.toml", "cairn user create other --role member --project other --out other.toml")
+	h.createKeyring("reader.toml", "cairn user create reader --role reader --project pve --out reader.toml")
+	h.mustRun(nil, "type", "create", "shared", "--format", "block", "--spec", "multiattach=true")
+	h.expectError("pvesm add cairn bad", "--keyring")
+	h.expectError("pvesm add cairn bad --keyring root.toml", "member")
+	h.expectError("pvesm add cairn bad --keyring reader.toml", "")
+	h.expectError("pvesm add cairn bad --keyring other.toml --cairn-type missing", "missing")
+	h.expectError("pvesm add cairn bad --keyring other.toml --cairn-type shared", "multiattach")
+	h.expectError("pvesm add cairn bad --keyring other.toml --cairn-prefix ${vms}", "same cairn-prefix")
+	h.expectError("pvesm set vms --keyring other.toml", `project "pve"`)
+	h.shell(`[ "$(ls /etc/pve/priv/storage)" = vms.cairn ]; ! grep -s PRIVATE /etc/pve/storage.cfg`)
+
+	expectSpace := func(total, available int64) {
+		h.t.Helper()
+		if got := h.must("storage_info images").resultsOf("status"); int64(got[0].(float64)) != total || int64(got[1].(float64)) != available {
+			h.t.Fatalf("status: %.0f, want %d bytes, of which %d are available", got, total, available)
+		}
+	}
+	api, err := h.API()
+	h.mustSucceed(err)
+	capacity, err := api.Quotas().GetCapacity(h.t.Context(), &cairnv1.GetCapacityRequest{Type: "mirrored"})
+	h.mustSucceed(err)
+	expectSpace(capacity.GetAvailable(), capacity.GetAvailable())
+	h.mustRun(nil, "quota", "set", "pve", "--volume-size", "90MiB")
+	h.must("pvesm alloc vms 100 '' 8M")
+	expectSpace(30<<20, 22<<20) // Each of three replicas counts.
+	h.expectError("pvesm alloc vms 100 '' 23M", "quota")
+	h.mustRun(nil, "quota", "set", "pve", "--volumes", "1")
+	expectSpace(8<<20, 0)
+	h.mustRun(nil, "quota", "set", "pve", "--volumes", "unlimited", "--volume-size", "unlimited")
+	h.expectError("pvesm alloc vms 100 vm-100-disk-0 8M", "exists")
+	h.expectError("pvesm alloc vms 100 vm-101-disk-0 8M", "vm-100-")
+}
+
+const guestDisk = "vms:vm-100-disk-0"
+
+func (h *proxmoxHost) checkSnapshots(other *proxmoxHost) {
+	path := h.activate(guestDisk)
+	h.expectPattern(path, 0)
+	stop := h.startGuest(path)
+	h.shell("head -c %d /dev/zero | tr '\\0' '\\1' >%s", patternSize, path) // It stays in the host's cache.
+	h.must("volume_snapshot %s one", guestDisk)
+	h.expectError("volume_snapshot "+guestDisk+" one", "exists")
+	h.write(path, 2)
+	h.must("volume_resize %s %d 1", guestDisk, 12<<20)
+	h.expectSize(path, 12<<20)
+	h.expectError("volume_resize "+guestDisk+" 4096 1", "shrink")
+	h.must("volume_snapshot %s two", guestDisk)
+	h.write(path, 3)
+	h.expectError("deactivate_volumes ["+guestDisk+"]", "in use by process")
+	h.expectPattern(path, 3)
+	h.must("volume_rollback_is_possible %s one", guestDisk)
+	stop()
+
+	// Both hosts still have the disk, and one has a snapshot.
+	other.expectPattern(other.activate(guestDisk, "two"), 2)
+	other.expectPattern(other.activate(guestDisk), 3)
+	h.must("volume_snapshot_rollback %s one", guestDisk)
+	other.expectPattern(other.activate(guestDisk), 1)
+	h.must("volume_snapshot_rollback %s two", guestDisk)
+	h.expectPattern(h.activate(guestDisk), 2)
+	h.expectSize(path, 12<<20)
+	h.expect("vdisk_clone "+guestDisk+" 101 one", "clone_image", "vm-101-disk-0")
+	h.must("volume_snapshot_delete %s one", guestDisk)
+	h.expectError("volume_rollback_is_possible "+guestDisk+" one", "")
+	h.expectPattern(h.activate("vms:vm-101-disk-0"), 1)
+}
+
+func (h *proxmoxHost) checkTemplates(other *proxmoxHost) {
+	h.expect("rename_volume vms:vm-101-disk-0 102", "rename_volume", "vms:vm-102-disk-0")
+	h.expectError("rename_volume vms:vm-102-disk-0 100 vm-100-disk-0", "")
+	h.write(h.activate("vms:vm-102-disk-0"), 4)
+	h.expect("vdisk_create_base vms:vm-102-disk-0", "create_base", "base-102-disk-0")
+	const template = "vms:base-102-disk-0"
+	h.expect("volume_has_feature clone "+template, "volume_has_feature", "1")
+	other.expect("vdisk_clone "+template+" 100", "clone_image", "vm-100-disk-1")
+	clone := other.activate("vms:vm-100-disk-1")
+	other.expectPattern(clone, 4)
+	other.write(clone, 5)
+	for _, host := range []*proxmoxHost{h, other} {
+		path := host.activate(template)
+		host.expectPattern(path, 4)
+		host.shell("[ $(blockdev --getro %s) = 1 ]", path)
+	}
+	h.must("pvesm free %s", template)
+	other.expectPattern(clone, 5)
+
+	// The other host still has a link with the name of a disk that is created again.
+	h.must("pvesm free vms:vm-100-disk-1")
+	h.must("pvesm alloc vms 100 '' 4M")
+	other.expectPattern(other.activate("vms:vm-100-disk-1"), 0)
+	other.must("pvesm free vms:vm-100-disk-1")
+	h.expectDisks("vms", "vm-100-disk-0")
+}
+
+// checkContainer follows vzdump, which neither deactivates the snapshot nor waits for the unmount.
+func (h *proxmoxHost) checkContainer() {
+	const disk = "vms:vm-200-disk-0"
+	h.must("vdisk_alloc vms 200 raw - 32768")
+	// After a failure, a killed relay would otherwise wait for the file system on its own device.
+	defer func() { _ = h.command("umount", "--quiet", "backup", "root").Run() }()
+	h.shell("mkfs.ext4 -q -O mmp %s; mkdir root backup; mount %[1]s root; echo before >root/file", h.activate(disk))
+	h.expect("volume_snapshot_needs_fsfreeze "+disk, "volume_snapshot_needs_fsfreeze", "1")
+	for range 2 {
+		h.shell("echo before >root/file; fsfreeze -f root")
+		h.must("volume_snapshot %s vzdump", disk)
+		h.shell("fsfreeze -u root; echo after >root/file; sync root/file")
+		h.shell("e2fsck -fn %s; mount -o ro,noload %[1]s backup; grep before backup/file; umount -l -d backup", h.activate(disk, "vzdump"))
+		h.must("volume_snapshot_delete %s vzdump", disk)
+	}
+	h.expectError("vdisk_free "+disk, "in use")
+	h.shell("grep after root/file; umount root")
+	h.must("deactivate_volumes [%s]", disk)
+	h.must("vdisk_free %s", disk)
+}
+
+func (h *proxmoxHost) checkSpecialDisks() {
+	// Proxmox obtains the path of a cloud-init disk before it finds that the disk is missing.
+	early := h.must("path vms:vm-300-cloudinit").resultsOf("path")[0].(string)
+	h.expectError("activate_volumes [vms:vm-300-cloudinit]", "")
+	h.expectError("volume_size_info vms:vm-300-cloudinit", "")
+	for _, disk := range []struct {
+		name string
+		kib  int
+	}{{"cloudinit", 4096}, {"disk-0", 128}, {"disk-1", 528}, {"state-Before_update-2", 1524 << 10}, {"fleece-0", 1025}} {
+		h.must("vdisk_alloc vms 300 raw vm-300-%s %d", disk.name, disk.kib)
+		path := h.activate("vms:vm-300-" + disk.name)
+		h.expectSize(path, disk.kib<<10)
+		if h.write(path, 6); disk.name == "cloudinit" {
+			h.expectPattern(early, 6)
+		}
+		h.must("vdisk_free vms:vm-300-%s", disk.name)
+	}
+	h.must("vdisk_alloc vms 300 raw vm-300-fleece-0 1025") // The next backup uses the name again.
+	h.must("vdisk_free vms:vm-300-fleece-0")
+	h.must("deactivate_volumes [vms:vm-300-fleece-0]")
+	if bin := h.runCLI("volume", "list", "--deleted", "--project", "pve").stdout; !strings.Contains(bin, "vm-300-disk-0") || strings.Contains(bin, "fleece") {
+		h.t.Errorf("the recycle bin has:\n%s", bin)
+	}
+}
+
+func (h *proxmoxHost) checkTransfers() {
+	path := h.activate(guestDisk)
+	h.shell("head -c 3M /dev/urandom | dd of=%s bs=64K seek=100 conv=fsync", path)
+	h.must("pvesm export %s raw+size stream", guestDisk)
+	h.expectError("pvesm import "+guestDisk+" raw+size stream", "exists")
+	h.expect("pvesm import "+guestDisk+" raw+size stream --allow-rename 1", "volume_import", "vms:vm-100-disk-1")
+	h.must("pvesm import vms:base-400-disk-0 raw+size stream")
+	h.shell("cmp %s %s; cmp %[1]s %[3]s", path, h.activate("vms:vm-100-disk-1"), h.activate("vms:base-400-disk-0"))
+	h.shell("truncate -s -1 stream")
+	h.expectError("pvesm import vms:vm-400-disk-1 raw+size stream", "the stream ends")
+	h.shell("rm stream")
+	h.must("pvesm export %s raw+size stream --snapshot two", guestDisk)
+	h.shell("[ ! -L %s@two ]", path)
+	h.shell("tail -c +9 stream | cmp - %s", h.activate(guestDisk, "two"))
+	h.must("pvesm free vms:vm-100-disk-1")
+	h.must("pvesm free vms:base-400-disk-0")
+	h.expectDisks("vms", "vm-100-disk-0")
+}
+
+// checkOwnership puts the disks of two storages and a foreign volume into one project.
+func (h *proxmoxHost) checkOwnership() {
+	h.runAsAdmin("volume create vm-100-disk-0 --size 1MiB")
+	h.must("pvesm add cairn second --keyring renewed.toml")
+	h.expectDisks("second")
+	h.must("pvesm free second:vm-100-disk-0")
+	h.must("pvesm alloc second 100 '' 1M")
+	h.must("pvesm remove second")
+	h.must("pvesm add cairn again --keyring renewed.toml --cairn-prefix ${second}")
+	h.runAsAdmin("volume attach ${second}.vm-100-disk-0 --host backup")
+	h.expectError("pvesm free again:vm-100-disk-0", "backup")
+	h.runAsAdmin("volume detach ${second}.vm-100-disk-0 --host backup")
+	h.must("pvesm free again:vm-100-disk-0")
+	h.must("pvesm remove again")
+	h.runAsAdmin("volume show vm-100-disk-0")
+	h.expectDisks("vms", "vm-100-disk-0")
+}
+
+func (h *proxmoxHost) expectFenced(path string) {
+	h.t.Helper()
+	h.shell("! qemu-io -f raw -t none -c 'write -P 99 0 4096' -c flush %s", path)
+}
+
+func (h *proxmoxHost) checkMigration(target *proxmoxHost) {
+	path := h.activate(guestDisk)
+	stop := h.startGuest(path)
+	h.t.Log("a migration that fails")
+	target.expectPattern(target.activate(guestDisk), 2)
+	h.write(path, 7)
+	h.activate(guestDisk) // A backup does this to a running guest.
+	target.must("deactivate_volumes [%s]", guestDisk)
+	h.write(path, 8)
+
+	h.t.Log("one that succeeds, although the credentials are renewed meanwhile")
+	target.activate(guestDisk)
+	h.createKeyring("third.toml", "cairn user create pve --role member --project pve --out third.toml")
+	h.must("pvesm set vms --keyring third.toml")
+	h.must("storage_info images") // Each host polls every 10 s.
+	target.must("storage_info images")
+	h.write(path, 9)
+	target.expectPattern(path, 9)
+	target.write(path, 10)
+	h.expectFenced(path)
+	stop()
+	h.must("deactivate_volumes [%s]", guestDisk)
+	target.expectPattern(path, 10)
+
+	h.t.Log("the guest moves while it is stopped, and first writes while it migrates back")
+	h.activate(guestDisk)
+	stop = h.startGuest(path)
+	target.activate(guestDisk)
+	h.write(path, 11)
+	stop()
+	target.expectPattern(path, 11)
+	target.write(path, 12)
+	h.must("deactivate_volumes [%s]", guestDisk)
+}
+
+// checkOutages starts with the guest on the other host.
+func (h *proxmoxHost) checkOutages(other *proxmoxHost) {
+	h.t.Log("the guest's host fails")
+	other.cutPower()
+	path := h.activate(guestDisk)
+	h.expectPattern(path, 12)
+	h.write(path, 13)
+
+	h.t.Log("servers hang")
+	leader := h.leaderServer()
+	for _, s := range h.Servers() {
+		if s != leader {
+			h.mustSucceed(s.Signal(syscall.SIGSTOP))
+			h.must("storage_info images")
+			break
+		}
+	}
+	for _, s := range h.Servers() {
+		h.mustSucceed(s.Signal(syscall.SIGSTOP))
+	}
+	status := h.expectError("storage_info images", "")
+	// The program itself hangs when it reads this keyring.
+	h.shell("cd /etc/pve/priv/storage; mv vms.cairn saved; mkfifo vms.cairn")
+	stuck := h.replay("status with a silent /etc/pve", status.calls)
+	h.shell("cd /etc/pve/priv/storage; mv saved vms.cairn")
+	if status.seconds() > 2 || stuck.seconds() > 2 || !strings.Contains(stuck.err(), "no response") {
+		h.t.Errorf("the status took %.2f s, and %.2f s to return %q", status.seconds(), stuck.seconds(), stuck.err())
+	}
+	h.expectError("vdisk_list vms", "")
+	h.expectError("vdisk_free "+guestDisk, "")
+
+	h.t.Log("all machines lose power, and the host is back first")
+	for _, s := range h.Servers() {
+		h.mustSucceed(s.Kill())
+		h.mustSucceed(s.ChangeBootID())
+	}
+	h.cutPower()
+	h = h.bootHost("pve1")
+	started := make(chan error)
+	go func() {
+		failures := []error{h.command("sh", "-c", "until [ -d /run/cairn/proxmox ]; do sleep 0.1; done; sleep 5").Run()}
+		for _, s := range h.Servers() {
+			failures = append(failures, s.Start())
+		}
+		started <- errors.Join(failures...)
+	}()
+	h.activate(guestDisk)
+	h.mustSucceed(<-started)
+	h.expectPattern(path, 13)
+	h.write(path, 14)
+
+	h.t.Log("the relay follows a failover without /etc/pve")
+	h.shell("mount -t tmpfs tmpfs /etc/pve")
+	var volume cairnv1.Share
+	h.waitUntil(syncTimeout, "a healthy volume", func(context.Context) (bool, error) {
+		h.mustRun(&volume, "volume", "show", h.expand("${vms}.vm-100-disk-0"), "--project", "pve")
+		return !slices.ContainsFunc(volume.GetReplicas(), func(r *cairnv1.Replica) bool { return r.GetState() == "out_of_sync" }), nil
+	})
+	h.mustSucceed(h.Server(volume.GetReplicas()[0].GetNode()).Kill())
+	h.expectPattern(path, 14)
+	h.shell("umount /etc/pve")
+
+	h.t.Log("two backups while a node is down")
+	for range 2 {
+		h.must("volume_snapshot %s vzdump", guestDisk)
+		h.must("volume_snapshot_delete %s vzdump", guestDisk)
+		h.must("vdisk_alloc vms 100 raw vm-100-fleece-0 1024")
+		h.must("vdisk_free vms:vm-100-fleece-0")
+	}
+	h.must("pvesm free %s", guestDisk)
+	h.expectDisks("vms")
+}
