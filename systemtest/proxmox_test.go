@@ -285,6 +285,14 @@ func (h *proxmoxHost) checkMigration(target *proxmoxHost) {
 	target.must("deactivate_volumes [%s]", guestDisk)
 	h.write(path, 8)
 
+	h.t.Log("a start on another machine that has this host's name")
+	name := target.shell("hostname")
+	target.shell("hostname %s; echo twin >/run/machine-id; mount --bind /run/machine-id /etc/machine-id", h.shell("hostname"))
+	target.expectError("activate_volumes ["+guestDisk+"] -", "another machine with the name")
+	target.must("deactivate_volumes [%s]", guestDisk)
+	target.shell("hostname %s; umount /etc/machine-id", name)
+	h.write(path, 8)
+
 	h.t.Log("one that succeeds, although the credentials are renewed meanwhile")
 	target.activate(guestDisk)
 	h.createKeyring("third.toml", "cairn user create pve --role member --project pve --out third.toml")

@@ -36,8 +36,12 @@ func (a *App) runProxmoxRequest(ctx context.Context, text string) error {
 	if err != nil {
 		return err
 	}
+	machine, err := r.guestMachine()
+	if err != nil {
+		return commandOrCloseError(err, r.close())
+	}
 	plugin := &proxmox.Plugin{
-		Request: req, API: r.client, CA: r.config.CA, Host: host, Stdin: a.Stdin, Stdout: a.Stdout, Notef: a.notef,
+		Request: req, API: r.client, CA: r.config.CA, Host: host, Machine: machine, Stdin: a.Stdin, Stdout: a.Stdout, Notef: a.notef,
 		AttachVolume: func(ctx context.Context, volume *pb.Share) error {
 			_, err := r.attachGuestDisk(ctx, volume, host, cairn.AccessRW, true)
 			return err

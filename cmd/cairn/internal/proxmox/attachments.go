@@ -195,7 +195,11 @@ func (p *Plugin) detachVolume(ctx context.Context, id string, isSelected func(ho
 		return ignoreNotFound(err)
 	}
 	return p.detachHosts(ctx, slices.Concat(resp.GetAttachments(), resp.GetFenced()), isSelected, func(host string) (response, error) {
-		return p.API.Volumes().DetachVolume(ctx, &pb.DetachVolumeRequest{Volume: id, Host: host})
+		request := &pb.DetachVolumeRequest{Volume: id, Host: host}
+		if p.isThisHost(host) {
+			request.Machine = p.Machine
+		}
+		return p.API.Volumes().DetachVolume(ctx, request)
 	})
 }
 

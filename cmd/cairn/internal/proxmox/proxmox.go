@@ -77,6 +77,8 @@ type Plugin struct {
 	API  *client.Client
 	CA   []byte // PEM
 	Host string // name of this machine in attachments
+	// Machine keeps this host from detaching another one that has its name.
+	Machine string
 	// AttachVolume and AttachSnapshot create a device at attach.StablePath.
 	AttachVolume   func(context.Context, *pb.Share) error
 	AttachSnapshot func(context.Context, *pb.Snapshot) error
