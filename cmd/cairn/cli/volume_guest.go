@@ -71,6 +71,6 @@ func (r *runner) guestMachine() (string, error) {
 	}
 	// machine-id(5) asks programs to pass on only a keyed hash.
 	mac := hmac.New(sha256.New, id)
-	mac.Write([]byte("cairn attachment"))
+	mac.Write([]byte("cairn-attachment"))
 	return fmt.Sprintf("m%x", mac.Sum(nil)[:16]), nil
 }
