@@ -16,7 +16,7 @@ import (
 
 // The timeouts do not grow with the cluster's patience, because those of the supervisor do not either.
 const (
-	// timeout limits everything but the last leadership transfer.
+	// timeout limits the handover of shares.
 	timeout         = 45 * time.Second
 	transferTimeout = 2 * time.Second
 	// startTimeout limits the wait for voters, and the time in which promotions start. Those that run get
@@ -59,6 +59,7 @@ func Run(ctx context.Context, member Member, logger *slog.Logger) {
 		return
 	}
 	s := &stop{Member: member, self: status.Node, logger: logger, tried: make(map[attempt]bool)}
+	hostsDeadline := time.Now().Add(hostsTimeout)
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	canHandOver := s.Announced() && s.Machine().View().CommandVersion() >= fsm.CleanStopVersion
@@ -78,6 +79,7 @@ func Run(ctx context.Context, member Member, logger *slog.Logger) {
 		if err := s.handOverShares(limited); err != nil {
 			logger.Warn("stop: the handover is incomplete; the remaining shares and volumes wait for a failover", "error", err)
 		}
+		s.awaitHosts(ctx, hostsDeadline)
 	}
 	// The leadership goes last, so that an election after a failed transfer delays no promotion.
 	transfer, cancel := context.WithTimeout(ctx, transferTimeout)

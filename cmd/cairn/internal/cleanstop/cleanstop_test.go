@@ -39,7 +39,7 @@ func newFixture(t *testing.T) *fixture {
 		f.mustApply(&fsm.RegisterPools{Node: id, Pools: []cairn.Pool{{
 			ID: cairn.MakePoolID(id, "p"), Node: id, Name: "p", Driver: "zfs", Total: 1 << 40, OverSubscriptionPercent: 100,
 			Capabilities: []cairn.Capability{cairn.CapFence, cairn.CapLiveSnapshot, cairn.CapReplicate, cairn.CapSnapshot},
-			Protocols:    []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolWebDAV},
+			Protocols:    []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolNFS, cairn.ProtocolWebDAV},
 		}}})
 	}
 	f.addShare("a", cairn.FailoverAuto, cairn.ProtocolWebDAV)
@@ -63,6 +63,19 @@ func (f *fixture) addShare(name string, failover cairn.FailoverPolicy, protocol 
 		f.mustApply(&c)
 	}
 	f.reportReplicas(c.Share.ID)
+}
+
+// attachVolume creates a volume on n2, and attaches it to a host.
+func (f *fixture) attachVolume(host string) {
+	f.mustApply(&fsm.CreateType{Type: cairn.ShareType{Name: "v", Format: cairn.FormatBlock}})
+	f.mustApply(&fsm.CreateShare{
+		Share:    cairn.Share{ID: "v", Project: cairn.DefaultProject, Name: "v", Format: cairn.FormatBlock, Protocol: cairn.ProtocolNBD, Type: "v", Size: 1 << 20},
+		Replicas: []fsm.Placement{{ID: "v-n2", Pool: cairn.MakePoolID("n2", "p")}},
+	})
+	f.reportReplicas("v")
+	f.mustApply(&fsm.AllowAccess{Rule: cairn.AccessRule{
+		ID: "r", Share: "v", Kind: cairn.AccessHost, Who: host, Level: cairn.AccessRW, Secret: cairn.HashSecret([]byte("salt"), "secret"),
+	}})
 }
 
 func (f *fixture) reportReplicas(id cairn.ShareID) {
@@ -134,6 +147,12 @@ func TestCleanStop(t *testing.T) {
 	add := func(failover cairn.FailoverPolicy, protocol cairn.Protocol) func(*fixture) {
 		return func(f *fixture) { f.addShare("b", failover, protocol) }
 	}
+	stopWithHost := func(host string) func(*fixture) {
+		return func(f *fixture) {
+			f.attachVolume(host)
+			apply(&fsm.ReportStopping{Node: "n4"}, &fsm.ReportStopping{Node: "n5"})(f)
+		}
+	}
 	for name, test := range map[string]struct {
 		arrange func(*fixture)
 		want    string        // targets of the promotions
@@ -151,15 +170,23 @@ func TestCleanStop(t *testing.T) {
 				f.reportReplicas("b")
 			}
 		}},
-		"manual failover":       {arrange: add(cairn.FailoverManual, cairn.ProtocolWebDAV), want: "a-n2"},
-		"no service address":    {arrange: add(cairn.FailoverAuto, cairn.ProtocolNFS), want: "a-n2"},
-		"a standby is draining": {arrange: apply(&fsm.DrainNode{Node: "n2", Draining: true}), want: "a-n3"},
-		"a standby is stopping": {arrange: apply(&fsm.ReportStopping{Node: "n2"}), want: "a-n3"},
-		"a majority stops":      {arrange: apply(&fsm.ReportStopping{Node: "n4"}, &fsm.ReportStopping{Node: "n5"})},
-		"no quorum":             {arrange: func(f *fixture) { f.electedAt = time.Now().Add(time.Hour) }, takes: electionTimeout},
-		"an election":           {arrange: func(f *fixture) { f.electedAt = time.Now().Add(2 * time.Second) }, want: "a-n2", takes: 2 * time.Second},
-		"an older node":         {arrange: func(f *fixture) { f.register("n5", fsm.CleanStopVersion-1) }},
-		"a promotion hangs":     {arrange: func(f *fixture) { f.act = func(*cairn.Task) {} }, want: "a-n2", takes: timeout},
+		"manual failover":                       {arrange: add(cairn.FailoverManual, cairn.ProtocolWebDAV), want: "a-n2"},
+		"no service address":                    {arrange: add(cairn.FailoverAuto, cairn.ProtocolNFS), want: "a-n2"},
+		"a standby is draining":                 {arrange: apply(&fsm.DrainNode{Node: "n2", Draining: true}), want: "a-n3"},
+		"a standby is stopping":                 {arrange: apply(&fsm.ReportStopping{Node: "n2"}), want: "a-n3"},
+		"a majority stops":                      {arrange: apply(&fsm.ReportStopping{Node: "n4"}, &fsm.ReportStopping{Node: "n5"})},
+		"no quorum":                             {arrange: func(f *fixture) { f.electedAt = time.Now().Add(time.Hour) }, takes: electionTimeout},
+		"an election":                           {arrange: func(f *fixture) { f.electedAt = time.Now().Add(2 * time.Second) }, want: "a-n2", takes: 2 * time.Second},
+		"an older node":                         {arrange: func(f *fixture) { f.register("n5", fsm.CleanStopVersion-1) }},
+		"a promotion hangs":                     {arrange: func(f *fixture) { f.act = func(*cairn.Task) {} }, want: "a-n2", takes: timeout},
+		"a host has a quorum without this node": {arrange: func(f *fixture) { f.attachVolume("n2") }, want: "a-n3"},
+		"a host needs this node":                {arrange: stopWithHost("n2"), takes: hostsTimeout},
+		"a host is stopping":                    {arrange: stopWithHost("n4")},
+		"a host is no node":                     {arrange: stopWithHost("web1")},
+		"a host stops later": {takes: 20 * time.Second, arrange: func(f *fixture) {
+			stopWithHost("n2")(f)
+			time.AfterFunc(20*time.Second, func() { f.mustApply(&fsm.ReportStopping{Node: "n2"}) })
+		}},
 		"promotions fail and the node registers again": {want: "a-n2 a-n3", arrange: func(f *fixture) {
 			f.act = func(task *cairn.Task) {
 				f.mustApply(&fsm.StopTask{Share: task.Share, Task: task.ID})
