@@ -1,11 +1,13 @@
 package systemtest
 
 import (
+	"context"
 	"errors"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -62,6 +64,10 @@ func TestIncomingHostTakesVolumeOver(t *testing.T) {
 		device = openIncoming()
 		h.mustRun(nil, "volume", "detach", "db", "--host", "web1")
 		expectRead(device, 2)
+		h.waitUntil(time.Minute, "the target takes over without a write", func(context.Context) (bool, error) {
+			hosts := h.runCLI("volume", "attachments", "db").stdout
+			return strings.Contains(hosts, "active") && !strings.Contains(hosts, "incoming"), nil
+		})
 		_, err = device.WriteAt(block, 0)
 		h.mustSucceed(errors.Join(err, device.Close()))
 		h.mustRun(nil, "volume", "detach", "db", "--here")
@@ -88,5 +94,27 @@ func TestIncomingHostTakesVolumeOver(t *testing.T) {
 		}
 		h.runCLI("volume", "attach", "db", "--host", "web1").expectFailure(t, 4, "its type allows one")
 		expectRead(device, 3)
+	})
+}
+
+// TestCrashedMigrationTargetDoesNotBlockGuest starts a guest again whose migration has left an
+// incoming host behind.
+func TestCrashedMigrationTargetDoesNotBlockGuest(t *testing.T) {
+	withBlockDevices(t, func(t *testing.T) {
+		h := newVolumeHost(startCluster(t, 1))
+		h.mustRun(nil, "volume", "create", "db", "--size", "16MiB")
+		h.mustRun(nil, "volume", "attach", "db", "--host", "source")
+		admin, err := h.API()
+		h.mustSucceed(err)
+		_, err = admin.Volumes().AttachVolume(t.Context(), &cairnv1.AttachVolumeRequest{Volume: "db", Host: "target", ReplaysWrites: true, Incoming: true})
+		h.mustSucceed(err)
+		h.runCLI("volume", "attach", "db", "--here", "--guest").expectFailure(t, 4, "its type allows one")
+
+		h.mustRun(nil, "volume", "detach", "db", "--host", "source")
+		defer h.runCLI("volume", "detach", "db", "--here")
+		h.mustRun(nil, "volume", "attach", "db", "--here", "--guest")
+		if hosts := h.runCLI("volume", "attachments", "db").stdout; strings.Contains(hosts, "target") {
+			t.Errorf("attachments after the start:\n%s", hosts)
+		}
 	})
 }

@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
 	"os/signal"
+	"strconv"
+	"strings"
 	"syscall"
 	"time"
 
@@ -18,6 +21,8 @@ const (
 	sessionInterval = time.Second
 	// checksPerQuery is the number of consecutive failed checks after which it queries the cluster.
 	checksPerQuery = 10
+	// rescanInterval is how often it queries the size of the volume.
+	rescanInterval = 5 * time.Second
 )
 
 // findISCSI returns the volume's device if it is not that of a relay, or "".
@@ -53,6 +58,9 @@ func (r *Relay) monitorISCSI(ctx context.Context, device string) error {
 	if err := r.Ready(device); err != nil {
 		return err
 	}
+	if !r.IsSnapshot {
+		go r.rescanWhenVolumeGrows(running, device)
+	}
 	for failures := 0; ; {
 		select {
 		case <-time.After(sessionInterval):
@@ -87,6 +95,20 @@ func (r *Relay) monitorISCSI(ctx context.Context, device string) error {
 			failures = 0
 		}
 	}
+}
+
+// rescanWhenVolumeGrows is needed because the kernel only logs a target's new capacity.
+func (r *Relay) rescanWhenVolumeGrows(ctx context.Context, device string) {
+	const sectorSize = 512 // the unit of sysfs, whatever the device has
+	r.pollSize(ctx, rescanInterval, nil, func(size int64) {
+		// After an error, the device is gone, which the monitor notices.
+		text, _ := os.ReadFile(sysfsDir(device) + "/size")
+		if sectors, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64); err == nil && sectors < size/sectorSize {
+			if err := disk.Rescan(device); err != nil {
+				slog.Warn("the disk has not grown with its volume", "volume", r.Volume, "err", err)
+			}
+		}
+	})
 }
 
 func (r *Relay) abortISCSI(ctx context.Context, d disk.ISCSIDevice) error {

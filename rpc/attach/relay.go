@@ -6,7 +6,6 @@ import (
 	"crypto/x509"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/signal"
 	"slices"
@@ -26,8 +25,6 @@ import (
 const (
 	// attemptTimeout bounds one attempt to reach the volume or the cluster.
 	attemptTimeout = 10 * time.Second
-	// takeoverWait is how long a relay waits for its takeover to be confirmed, before it reconnects.
-	takeoverWait = time.Second
 	// growthInterval is how often the relay queries the size of the volume.
 	growthInterval = 30 * time.Second
 	// refreshSignal makes the relay's process query the size immediately.
@@ -94,9 +91,16 @@ func (r *Relay) Serve(ctx context.Context) error {
 			return server, err
 		},
 		Attached: func(relay *disk.Relay) {
-			if !r.IsSnapshot {
-				go r.reconnectWhenVolumeGrows(ctx, relay, refresh)
+			if r.IsSnapshot {
+				return
 			}
+			go r.takeOverWhenAlone(ctx)
+			// Servers of release 0.5.0 and earlier do not close the connection when a volume grows.
+			go r.pollSize(ctx, growthInterval, refresh, func(size int64) {
+				if size > r.size.Load() {
+					relay.Reconnect()
+				}
+			})
 		},
 	})
 	if errors.Is(err, cairn.ErrNotFound) {
@@ -200,70 +204,11 @@ func (r *Relay) listAttachments(ctx context.Context) ([]*pb.Attachment, error) {
 	return response.GetAttachments(), err
 }
 
-// takeOver asks the cluster to let this incoming host write. It retries until the cluster has agreed
-// or the attachment is gone, because the write cannot continue otherwise.
-func (r *Relay) takeOver(ctx context.Context) {
-	if r.takeoverStart.IsZero() {
-		r.takeoverStart = time.Now()
-	} else if !r.pauseTakeover(ctx) { // The server has not applied the earlier request yet.
-		return
-	}
-	for isLogged := false; ; {
-		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
-		err := r.requestTakeover(attempt)
-		cancel()
-		if err == nil || errors.Is(err, cairn.ErrNotFound) || ctx.Err() != nil {
-			return
-		}
-		if !isLogged {
-			slog.Warn("writes wait until this host can take the volume over", "volume", r.Volume, "err", err)
-			isLogged = true
-		}
-		r.reloadAfterFailure(ctx)
-		if !r.pauseTakeover(ctx) {
-			return
-		}
-	}
-}
-
-// pauseTakeover waits between two requests, and returns false if ctx is done first.
-func (r *Relay) pauseTakeover(ctx context.Context) bool {
-	select {
-	case <-time.After(retryInterval(time.Since(r.takeoverStart))):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
-func (r *Relay) requestTakeover(ctx context.Context) error {
-	all, err := r.listAttachments(ctx)
-	if err != nil {
-		return err
-	}
-	own, err := r.selectAttachment(all)
-	if err != nil {
-		return err
-	}
-	cluster := r.cluster.Load()
-	response, err := cluster.Volumes().AttachVolume(ctx, &pb.AttachVolumeRequest{Volume: r.Volume, Host: own.GetHost(), TakeOver: r.Attachment})
-	if err != nil {
-		return err
-	}
-	// Another task can delay this one although the server has applied the change. The next handshake
-	// decides, so the result of the wait does not matter.
-	ctx, cancel := context.WithTimeout(ctx, takeoverWait)
-	defer cancel()
-	_, _ = cluster.WaitTask(ctx, response.GetTask(), nil)
-	return nil
-}
-
-// reconnectWhenVolumeGrows polls the volume's size and reconnects when it has grown. Servers of
-// release 0.5.0 and earlier do not close the connection for that.
-func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay, refresh <-chan os.Signal) {
+// pollSize calls observe with the volume's size at each interval and at each signal.
+func (r *Relay) pollSize(ctx context.Context, interval time.Duration, refresh <-chan os.Signal, observe func(size int64)) {
 	for {
 		select {
-		case <-time.After(growthInterval):
+		case <-time.After(interval):
 		case <-refresh:
 		case <-ctx.Done():
 			return
@@ -271,8 +216,8 @@ func (r *Relay) reconnectWhenVolumeGrows(ctx context.Context, relay *disk.Relay,
 		attempt, cancel := context.WithTimeout(ctx, attemptTimeout)
 		found, err := r.cluster.Load().Shares().GetShare(attempt, &pb.GetShareRequest{Share: r.Volume})
 		cancel()
-		if err == nil && found.GetShare().GetSize() > r.size.Load() {
-			relay.Reconnect()
+		if err == nil {
+			observe(found.GetShare().GetSize())
 		}
 	}
 }

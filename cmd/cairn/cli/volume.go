@@ -183,6 +183,10 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 				if err := r.detachAbandoned(ctx, found.GetShare(), name); err != nil {
 					return err
 				}
+			} else if disk.IsForGuest && !r.flags.change.dryRun {
+				if err := r.detachCrashedTargets(ctx, found.GetShare(), name); err != nil {
+					return err
+				}
 			}
 			return attachVolume(ctx, r, found.GetShare(), in, target.isHere, format)
 		},
@@ -328,12 +332,19 @@ func detachVolume(ctx context.Context, r *runner, volume, host string, here bool
 	if err != nil {
 		return err
 	}
+	var device string
 	if here && !r.flags.change.dryRun {
+		if device, err = attach.Find(found.GetShare().GetId()); err != nil {
+			return err
+		}
 		if err := attach.Disconnect(ctx, found.GetShare().GetId()); err != nil {
 			return err
 		}
 	}
 	resp, err := r.detachAndWait(ctx, found.GetShare(), host)
+	if device != "" && errors.Is(err, cairn.ErrNotFound) { // Another host has taken the volume over.
+		resp, err = &pb.DetachVolumeResponse{Host: host}, nil
+	}
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/attach"
@@ -22,6 +23,11 @@ func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host str
 	r.flags.disk.IsForGuest = true
 	if err := r.detachAbandoned(ctx, volume, host); err != nil {
 		return "", err
+	}
+	if !isIncoming {
+		if err := r.detachCrashedTargets(ctx, volume, host); err != nil {
+			return "", err
+		}
 	}
 	resp, err := r.attachAndWait(ctx, &pb.AttachVolumeRequest{
 		Volume: volume.GetId(), Project: volume.GetProject(), Host: host, Level: string(level), ReplaysWrites: true, Incoming: isIncoming,
@@ -54,6 +60,39 @@ func (r *runner) detachAbandoned(ctx context.Context, volume *pb.Share, host str
 		return nil
 	}
 	return err
+}
+
+// detachCrashedTargets removes the targets of migrations that have crashed, if no other host has the
+// volume. They have written nothing. A target that runs takes the volume over instead.
+func (r *runner) detachCrashedTargets(ctx context.Context, volume *pb.Share, host string) error {
+	const pollInterval = 500 * time.Millisecond
+	isInUse := func(a *pb.Attachment) bool {
+		return a.GetHost() == host || !a.GetIncoming() || a.GetLevel() != string(cairn.AccessRW)
+	}
+	var targets []*pb.Attachment
+	for deadline := time.Now().Add(attach.TakeoverTimeout); time.Now().Before(deadline); {
+		resp, err := r.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: volume.GetId(), Project: volume.GetProject()})
+		if targets = resp.GetAttachments(); err != nil || len(targets) == 0 || slices.ContainsFunc(targets, isInUse) {
+			return err
+		}
+		select {
+		case <-time.After(pollInterval):
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	for _, target := range targets {
+		in := &pb.DetachVolumeRequest{Mutation: r.newMutationOptions(), Volume: volume.GetId(), Host: target.GetHost()}
+		resp, err := r.DetachVolume(ctx, in)
+		if err == nil {
+			err = r.waitForOperation(ctx, shareRef(volume), in, resp)
+		}
+		if err != nil && !errors.Is(err, cairn.ErrNotFound) {
+			return err
+		}
+		r.notef("%s: detached host %s, which has not completed a migration", shareRef(volume), target.GetHost())
+	}
+	return nil
 }
 
 // guestMachine identifies this machine if the command works on a guest's disk, because two
