@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/libvirt"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/rpc/attach"
@@ -243,19 +244,8 @@ func (h *libvirtHook) detachDisk(ctx context.Context, id string) error {
 // removing an attachment.
 func retryUntilServed(ctx context.Context, step func() error) error {
 	transient := []error{errs.ErrNoServer, cairn.ErrUnavailable, cairn.ErrTimeout, cairn.ErrUnknownOutcome, cairn.ErrBusy, cairn.ErrInUse, context.DeadlineExceeded}
-	var last error
-	for {
-		err := step()
-		if !slices.ContainsFunc(transient, func(one error) bool { return errors.Is(err, one) }) {
-			return err
-		}
-		if last == nil || ctx.Err() == nil { // An interrupted attempt reports only the deadline.
-			last = err
-		}
-		select {
-		case <-time.After(time.Second):
-		case <-ctx.Done():
-			return last
-		}
+	isTransient := func(err error) bool {
+		return slices.ContainsFunc(transient, func(one error) bool { return errors.Is(err, one) })
 	}
+	return hypervisor.Retry(ctx, time.Second, isTransient, step)
 }

@@ -9,9 +9,8 @@ import (
 	"path/filepath"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 )
 
 // The directories of libvirt's system instance, and that of the hook.
@@ -148,25 +147,7 @@ func readGuest(path string) (Guest, error) {
 
 // WithLock runs do while no other call of the hook works on the disk.
 func (h Host) WithLock(ctx context.Context, id string, do func() error) error {
-	file, err := os.OpenFile(h.statePath(id+".lock"), os.O_CREATE|os.O_RDONLY, 0o600)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	for {
-		err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			return do()
-		}
-		if !errors.Is(err, unix.EWOULDBLOCK) {
-			return fmt.Errorf("%s: %w", file.Name(), err)
-		}
-		select {
-		case <-time.After(50 * time.Millisecond):
-		case <-ctx.Done():
-			return fmt.Errorf("disk %s: another guest of this host is still attaching or detaching it; try again: %w", id, cairn.ErrBusy)
-		}
-	}
+	return hypervisor.WithLock(ctx, filepath.Join(h.root, stateDir), id, do)
 }
 
 func ignoreMissing(err error) error {

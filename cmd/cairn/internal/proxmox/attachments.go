@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -50,7 +51,7 @@ func (p *Plugin) isAttachedHere(volume *pb.Share) bool {
 // activate waits for a cluster that is still starting, as after a power failure.
 func (p *Plugin) activate(ctx context.Context) error {
 	var reported string
-	return retry(ctx, time.Second, isTransient, func() error {
+	return hypervisor.Retry(ctx, time.Second, isTransient, func() error {
 		err := p.activateOnce(ctx)
 		if isTransient(err) && ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()

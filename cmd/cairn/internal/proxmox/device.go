@@ -12,9 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 	"github.com/cairn-storage/cairn/rpc/attach"
 )
 
@@ -28,23 +27,7 @@ const (
 
 // withLock excludes the other processes of this host that use the same name.
 func withLock(ctx context.Context, name string, run func() error) error {
-	if err := os.MkdirAll(runDir, 0o700); err != nil {
-		return err
-	}
-	file, err := os.OpenFile(filepath.Join(runDir, name+".lock"), os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	isHeld := func(err error) bool { return errors.Is(err, unix.EWOULDBLOCK) }
-	err = retry(ctx, pollInterval, isHeld, func() error { return unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB) })
-	if isHeld(err) {
-		return fmt.Errorf("%s: another task of this host is changing it: %w", name, cairn.ErrBusy)
-	}
-	if err != nil {
-		return fmt.Errorf("lock of %s: %w", name, err)
-	}
-	return run()
+	return hypervisor.WithLock(ctx, runDir, name, run)
 }
 
 // readLink returns the ID of the volume or snapshot behind a link, or "" if there is no link.
@@ -60,7 +43,7 @@ func removeDeviceWhenClosed(ctx context.Context, id string) error {
 	patience, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	isOpen := func(err error) bool { return errors.Is(err, cairn.ErrInUse) }
-	return retry(patience, 4*pollInterval, isOpen, func() error { return removeDevice(ctx, id) })
+	return hypervisor.Retry(patience, 4*pollInterval, isOpen, func() error { return removeDevice(ctx, id) })
 }
 
 // removeDevice returns cairn.ErrInUse while the device is mounted or open.
@@ -121,7 +104,7 @@ func awaitDeviceSize(ctx context.Context, id string, size int64) error {
 		return err
 	}
 	defer file.Close()
-	return retry(ctx, pollInterval, isTransient, func() error {
+	return hypervisor.Retry(ctx, pollInterval, isTransient, func() error {
 		current, err := file.Seek(0, io.SeekEnd)
 		if err != nil || current >= size {
 			return err

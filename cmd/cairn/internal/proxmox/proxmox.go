@@ -176,22 +176,6 @@ func isTransient(err error) bool {
 	return errors.Is(err, cairn.ErrUnavailable) || errors.Is(err, cairn.ErrUnknownOutcome) || errors.Is(err, cairn.ErrTimeout) || errors.Is(err, cairn.ErrBusy)
 }
 
-// retry repeats an idempotent step while its error is retryable, and returns the last such error if
-// ctx ends.
-func retry(ctx context.Context, interval time.Duration, isRetryable func(error) bool, step func() error) error {
-	for {
-		err := step()
-		if err == nil || !isRetryable(err) {
-			return err
-		}
-		select {
-		case <-time.After(interval):
-		case <-ctx.Done():
-			return err
-		}
-	}
-}
-
 // cleanupContext allows a failed request to undo its work, also after its deadline.
 func cleanupContext(ctx context.Context) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)

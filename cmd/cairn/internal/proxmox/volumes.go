@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -35,7 +36,7 @@ func (p *Plugin) findReadyVolume(ctx context.Context) (*pb.Share, error) {
 		return volume, err
 	}
 	p.Notef("%s: waiting until its data has been copied", p.Disk)
-	err = retry(ctx, time.Second, isTransient, func() (err error) {
+	err = hypervisor.Retry(ctx, time.Second, isTransient, func() (err error) {
 		if volume, err = p.findVolume(ctx, p.Disk); volume.GetStatus() != string(cairn.StatusCreating) {
 			return err
 		}
