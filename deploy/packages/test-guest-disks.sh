@@ -90,12 +90,32 @@ on store2 <<<'virsh migrate a qemu+ssh://store1/system --live'
 step "a saved guest retains its disk, and does not resume without it"
 on store1 <<<'virsh managedsave a'
 rejects store2 'virsh start a' 'cairn volume detach logs --host store1'
-on store1 <<<'virsh start a'
+# The file's time is that of a host whose clock is behind the cluster's, and later ahead of it.
+on store1 <<<'touch -d yesterday /var/lib/libvirt/qemu/save/a.save; virsh start a'
 write store1 a
-on store1 <<<'virsh managedsave a; cairn volume detach logs --host store1'
+on store1 <<<'virsh managedsave a; touch -d tomorrow /var/lib/libvirt/qemu/save/a.save; cairn volume detach logs --host store1'
 rejects store1 'virsh start a' 'virsh managedsave-remove a'
-on store1 <<<'virsh managedsave-remove a'
-on store2 <<<'virsh undefine a'
+on store2 <<<'virsh start a'
+write store2 a
+on store2 <<<'virsh destroy a; virsh undefine a'
+on store1 <<<'cairn volume attach logs --here --guest'
+for _ in 1 2; do rejects store1 'virsh start a' 'virsh managedsave-remove a'; done
+on store1 <<<'virsh managedsave-remove a; virsh start a; virsh managedsave a; virsh start a'
+
+step "virsh restore needs the operator's word that the disk is unchanged"
+on store1 <<<'virsh save a a.memory'
+hosts_are logs
+rejects store1 'virsh restore a.memory' 'may have changed since virsh save'
+on store1 <<<"$(grep -o 'cairn volume attach .*' "$output"); virsh restore a.memory"
+write store1 a
+on store1 <<<'virsh destroy a'
+hosts_are logs
+
+step "a permanent disk stays attached"
+on store1 <<<'disk=$(cairn volume attach logs --here --guest --permanent); virsh start a; virsh managedsave a; virsh start a; virsh destroy a; [[ -b $disk ]]'
+hosts_are logs store1
+has_pattern store1 a
+on store1 <<<'cairn volume detach logs --here'
 
 step "two guests read a volume and its snapshot"
 with_disks store1 a read-only before

@@ -32,7 +32,7 @@ type libvirtHook struct {
 	local    libvirt.Host
 	guest    libvirt.Guest
 	hostName string
-	savedAt  time.Time // when virsh managedsave stored the guest; zero if it has not
+	isSaved  bool // virsh managedsave has stored the guest's memory
 }
 
 func (a *App) newVolumeLibvirtHookCmd() *cobra.Command {
@@ -60,20 +60,41 @@ func (r *runner) runLibvirtHook(ctx context.Context, operation string) error {
 	if h.local, err = libvirt.OpenHost("/"); err != nil {
 		return err
 	}
-	if h.savedAt, err = h.local.SavedAt(h.guest.Name); err != nil {
+	if h.isSaved, err = h.local.IsSaved(h.guest.Name); err != nil {
 		return err
 	}
 	switch operation {
 	case "migrate":
 		return h.local.ExpectMigration(h.guest.Name)
+	case "restore":
+		return h.checkRestore()
 	case "prepare":
 		return h.prepare(ctx, definition)
 	case "started":
-		return h.local.Unclaim(h.guest.Name)
+		return errors.Join(h.local.ForgetSavedAttachments(h.guest.Name), h.local.Unclaim(h.guest.Name))
 	case "release":
 		return h.release(ctx)
 	}
-	return usagef("operation %q: want migrate, prepare, started or release", operation)
+	return usagef("operation %q: want migrate, restore, prepare, started or release", operation)
+}
+
+// checkRestore rejects virsh restore, unless the operator vouches for each disk by attaching it. The
+// hook sees neither virsh save nor its file, so it cannot tell what has happened to a disk since.
+func (h *libvirtHook) checkRestore() error {
+	for _, d := range h.guest.Disks {
+		if h.isSaved || !d.IsExclusive() {
+			continue
+		}
+		device, err := attach.Find(d.ID)
+		if err != nil {
+			return err
+		}
+		if device == "" {
+			return preconditionf("disk %s: may have changed since virsh save, and the guest would then corrupt it; only if nothing has written to it, first run: cairn volume attach %s --here --guest --config %s",
+				attach.StablePath(d.ID), d.ID, h.flags.config)
+		}
+	}
+	return nil
 }
 
 // prepare does not undo a partial result, because libvirt calls release after a failure.
@@ -159,25 +180,39 @@ func (h *libvirtHook) attachDisk(ctx context.Context, d libvirt.Disk, isIncoming
 	return err
 }
 
+// listHosts returns the ID of this host's attachment of a volume, or "", and the other attachments.
+func (h *libvirtHook) listHosts(ctx context.Context, id string) (own string, others []*pb.Attachment, _ error) {
+	resp, err := h.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
+	for _, a := range resp.GetAttachments() {
+		switch {
+		case cairn.RuleState(a.GetState()).Denied():
+		case a.GetHost() == h.hostName:
+			own = a.GetId()
+		default:
+			others = append(others, a)
+		}
+	}
+	return own, others, err
+}
+
 func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libvirt.Disk, isIncoming bool) error {
 	if cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
 		return preconditionf("%s: is served over %s; the libvirt hook needs a volume over NBD", shareRef(volume), volume.GetProtocol())
 	}
-	resp, err := h.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: d.ID, Project: volume.GetProject()})
+	own, others, err := h.listHosts(ctx, d.ID)
 	if err != nil {
 		return err
 	}
-	current := slices.DeleteFunc(resp.GetAttachments(), func(a *pb.Attachment) bool { return cairn.RuleState(a.GetState()).Denied() })
-	isOwn := func(a *pb.Attachment) bool { return a.GetHost() == h.hostName }
-	isOlderThanSave := func(a *pb.Attachment) bool {
-		created, err := time.Parse(time.RFC3339, a.GetCreatedAt())
-		return isOwn(a) && err == nil && created.Before(h.savedAt)
+	if h.isSaved && d.IsExclusive() {
+		saved, err := h.local.SavedAttachment(h.guest.Name, d.ID)
+		if err != nil {
+			return err
+		}
+		if own == "" || own != saved {
+			return preconditionf("%s: does not have the attachment that was recorded when guest %s was saved, so the saved memory may not match the disk; discard that: virsh managedsave-remove %s",
+				shareRef(volume), h.guest.Name, shellQuote(h.guest.Name))
+		}
 	}
-	if !h.savedAt.IsZero() && d.IsExclusive() && !slices.ContainsFunc(current, isOlderThanSave) {
-		return preconditionf("%s: was detached after guest %s was saved, so its saved memory may not match the disk; discard that: virsh managedsave-remove %s",
-			shareRef(volume), h.guest.Name, shellQuote(h.guest.Name))
-	}
-	others := slices.DeleteFunc(current, isOwn)
 	for _, other := range others {
 		// A type with multiattach would admit a second writer.
 		if d.IsExclusive() && !isIncoming && other.GetLevel() == string(cairn.AccessRW) {
@@ -205,9 +240,9 @@ func newHeldError(volume *pb.Share, host string) error {
 
 // release continues after an error, so that one disk does not keep the others attached.
 func (h *libvirtHook) release(ctx context.Context) error {
+	failure := errors.Join(h.recordSavedAttachments(ctx), h.local.Unclaim(h.guest.Name))
 	ctx, cancel := context.WithTimeout(ctx, guestReleaseTimeout)
 	defer cancel()
-	failure := h.local.Unclaim(h.guest.Name)
 	for _, d := range h.guest.Disks {
 		failure = errors.Join(failure, h.local.WithLock(ctx, d.ID, func() error {
 			if other, _, err := h.local.FindOtherUser(h.guest.Name, d.ID); err != nil || other != "" {
@@ -217,13 +252,38 @@ func (h *libvirtHook) release(ctx context.Context) error {
 				return err
 			}
 			// QEMU has flushed. Another flush would block libvirt while the cluster is down.
-			if err := attach.DisconnectWithoutFlush(ctx, d.ID); err != nil || !h.savedAt.IsZero() && d.IsExclusive() {
+			if err := attach.DisconnectWithoutFlush(ctx, d.ID); err != nil || h.isSaved && d.IsExclusive() {
 				return err
 			}
 			return retryUntilServed(ctx, func() error { return h.detachDisk(ctx, d.ID) })
 		}))
 	}
 	return failure
+}
+
+// recordSavedAttachments does nothing after a failed start, whose attachments are not those of the
+// saved memory.
+func (h *libvirtHook) recordSavedAttachments(ctx context.Context) error {
+	if isClaimed, err := h.local.IsClaimed(h.guest.Name); err != nil || isClaimed || !h.isSaved {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, guestReleaseTimeout)
+	defer cancel()
+	for _, d := range h.guest.Disks {
+		id, err := h.local.SavedAttachment(h.guest.Name, d.ID)
+		if err == nil && id == "" && d.IsExclusive() { // A start can also fail before prepare.
+			err = retryUntilServed(ctx, func() (err error) {
+				if id, _, err = h.listHosts(ctx, d.ID); err != nil {
+					return err
+				}
+				return h.local.RecordSavedAttachment(h.guest.Name, d.ID, id)
+			})
+		}
+		if err != nil {
+			return fmt.Errorf("disk %s: its attachment is not recorded, so the saved guest cannot resume: %w", attach.StablePath(d.ID), err)
+		}
+	}
+	return nil
 }
 
 func (h *libvirtHook) detachDisk(ctx context.Context, id string) error {

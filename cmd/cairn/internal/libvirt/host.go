@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
+	"github.com/cairn-storage/cairn/drivers/record"
 )
 
 // The directories of libvirt's system instance, and that of the hook.
@@ -81,13 +82,33 @@ func (h Host) definitionVersion(guest string) (string, error) {
 	return info.ModTime().UTC().Format(time.RFC3339Nano), nil
 }
 
-// SavedAt returns when virsh managedsave has stored the guest's memory, or the zero time.
-func (h Host) SavedAt(guest string) (time.Time, error) {
-	info, err := os.Stat(filepath.Join(h.root, saveDir, guest+".save"))
-	if err != nil {
-		return time.Time{}, ignoreMissing(err)
+// IsSaved reports whether virsh managedsave has stored the guest's memory.
+func (h Host) IsSaved(guest string) (bool, error) {
+	return exists(filepath.Join(h.root, saveDir, guest+".save"))
+}
+
+// savedAttachmentsDir is beside the saved memory, because it must last as long.
+func (h Host) savedAttachmentsDir(guest string) string {
+	return filepath.Join(h.root, saveDir, guest+".cairn")
+}
+
+// RecordSavedAttachment stores the ID of the attachment with which a saved guest has used a disk.
+func (h Host) RecordSavedAttachment(guest, disk, attachment string) error {
+	if err := os.MkdirAll(h.savedAttachmentsDir(guest), 0o700); err != nil {
+		return err
 	}
-	return info.ModTime(), nil
+	return record.WriteFile(filepath.Join(h.savedAttachmentsDir(guest), disk), []byte(attachment), 0o600)
+}
+
+// SavedAttachment returns what RecordSavedAttachment has stored, or "".
+func (h Host) SavedAttachment(guest, disk string) (string, error) {
+	id, err := os.ReadFile(filepath.Join(h.savedAttachmentsDir(guest), disk))
+	return string(id), ignoreMissing(err)
+}
+
+// ForgetSavedAttachments undoes RecordSavedAttachment for all disks of a guest.
+func (h Host) ForgetSavedAttachments(guest string) error {
+	return os.RemoveAll(h.savedAttachmentsDir(guest))
 }
 
 // Claim makes a guest a user of its disks until Unclaim. libvirt writes the guest's status file
@@ -99,6 +120,9 @@ func (h Host) Claim(guest string, definition []byte) error {
 	}
 	return os.Rename(path+".new", path)
 }
+
+// IsClaimed reports whether the guest's last start is incomplete.
+func (h Host) IsClaimed(guest string) (bool, error) { return exists(h.statePath(guest + ".xml")) }
 
 // Unclaim undoes Claim, if that was called.
 func (h Host) Unclaim(guest string) error {
@@ -148,6 +172,11 @@ func readGuest(path string) (Guest, error) {
 // WithLock runs do while no other call of the hook works on the disk.
 func (h Host) WithLock(ctx context.Context, id string, do func() error) error {
 	return hypervisor.WithLock(ctx, filepath.Join(h.root, stateDir), id, do)
+}
+
+func exists(path string) (bool, error) {
+	_, err := os.Stat(path)
+	return err == nil, ignoreMissing(err)
 }
 
 func ignoreMissing(err error) error {
