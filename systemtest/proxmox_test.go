@@ -3,6 +3,7 @@ package systemtest
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -40,10 +41,12 @@ func TestProxmox(t *testing.T) {
 					{"manual", a.followManual},
 					{"settings", a.checkSettings},
 					{"snapshots", func() { a.checkSnapshots(b) }},
+					{"guest elsewhere", func() { a.checkGuestElsewhere(b) }},
 					{"templates", func() { a.checkTemplates(b) }},
 					{"container", a.checkContainer},
 					{"special disks", a.checkSpecialDisks},
 					{"transfers", a.checkTransfers},
+					{"killed export", a.checkKilledExport},
 					{"ownership", a.checkOwnership},
 					{"migration", func() { a.checkMigration(b) }},
 					{"outages", func() { a.checkOutages(b) }},
@@ -59,24 +62,52 @@ func TestProxmox(t *testing.T) {
 	}
 }
 
-// followManual leaves the storage vms, without disks.
-func (h *proxmoxHost) followManual() {
+// readManual returns the commands in a section of the manual.
+func (h *proxmoxHost) readManual(heading string) (lines []string) {
 	page, err := os.ReadFile("../docs/proxmox.md")
 	h.mustSucceed(err)
-	for _, block := range strings.Split(string(page), "```sh\n")[1:] {
+	_, section, _ := strings.Cut(string(page), "\n## "+heading+"\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	for _, block := range strings.Split(section, "```sh\n")[1:] {
 		block, _, _ = strings.Cut(block, "\n```")
-		for _, line := range strings.Split(block, "\n") {
-			switch words := strings.Fields(line); {
-			case words[0] == "pvesm":
-				h.must("%s", line)
-			case strings.HasPrefix(line, "cairn user create"):
-				h.createKeyring(words[len(words)-1], line)
-			case words[0] != "apt": // The tests of the package install it.
-				h.shell("CAIRN_CONFIG=%s %s", h.AdminFile(), line)
-			}
-		}
+		lines = append(lines, strings.Split(block, "\n")...)
+	}
+	if len(lines) == 0 {
+		h.t.Fatalf("the manual has no commands under %q", heading)
+	}
+	return lines
+}
+
+func (h *proxmoxHost) runManualCommand(line string) {
+	switch words := strings.Fields(line); {
+	case words[0] == "pvesm":
+		h.must("%s", line)
+	case strings.HasPrefix(line, "cairn user create"):
+		h.createKeyring(words[len(words)-1], line)
+	default:
+		h.shell("CAIRN_CONFIG=%s %s", h.AdminFile(), line)
+	}
+}
+
+// followManual leaves the storage vms, without disks.
+func (h *proxmoxHost) followManual() {
+	for _, line := range h.readManual("Add the storage") {
+		h.runManualCommand(line)
 	}
 	h.expectDisks("vms")
+}
+
+// renewCredentials follows the manual, and checks that the relays' file is valid after each command.
+func (h *proxmoxHost) renewCredentials(other *proxmoxHost, names *strings.Replacer) {
+	for _, line := range h.readManual("Renew the credentials") {
+		h.runManualCommand(names.Replace(line))
+		if strings.HasPrefix(line, "pvesm status") {
+			other.runManualCommand(line)
+		}
+		for _, host := range []*proxmoxHost{h, other} {
+			host.shell("cairn volume list --config /run/cairn/proxmox/${vms}.toml")
+		}
+	}
 }
 
 func (h *proxmoxHost) createKeyring(file, command string) {
@@ -129,6 +160,7 @@ func (h *proxmoxHost) checkSettings() {
 const guestDisk = "vms:vm-100-disk-0"
 
 func (h *proxmoxHost) checkSnapshots(other *proxmoxHost) {
+	h.ownGuest(100)
 	path := h.activate(guestDisk)
 	h.expectPattern(path, 0)
 	stop := h.startGuest(path)
@@ -158,6 +190,27 @@ func (h *proxmoxHost) checkSnapshots(other *proxmoxHost) {
 	h.must("volume_snapshot_delete %s one", guestDisk)
 	h.expectError("volume_rollback_is_possible "+guestDisk+" one", "")
 	h.expectPattern(h.activate("vms:vm-101-disk-0"), 1)
+}
+
+func (h *proxmoxHost) checkGuestElsewhere(other *proxmoxHost) {
+	const disk = "vms:vm-500-disk-0"
+	h.must("vdisk_alloc vms 500 raw - 1024")
+	h.must("volume_snapshot %s empty", disk)
+	path := other.activate(disk)
+	stop := other.startGuest(path)
+	other.write(path, 1)
+	h.expectError("pvesm free "+disk, "guest on node pve2") // A guest with another ID may use it.
+	other.ownGuest(500)
+	for _, command := range []string{"pvesm free %s", "volume_rollback_is_possible %s empty", "volume_snapshot_rollback %s empty", "vdisk_create_base %s"} {
+		h.expectError(fmt.Sprintf(command, disk), "guest on node pve2")
+	}
+	other.expectPattern(path, 1)
+	other.write(path, 2)
+	stop()
+
+	h.t.Log("the stopped guest moves here, and is destroyed")
+	h.ownGuest(500)
+	h.must("vdisk_free %s", disk)
 }
 
 func (h *proxmoxHost) checkTemplates(other *proxmoxHost) {
@@ -252,15 +305,49 @@ func (h *proxmoxHost) checkTransfers() {
 	h.expectDisks("vms", "vm-100-disk-0")
 }
 
+func (h *proxmoxHost) checkKilledExport() {
+	const disk = "vms:vm-600-disk-0"
+	h.must("vdisk_alloc vms 600 raw - 4096")
+	path := h.must("path %s", disk).resultsOf("path")[0].(string)
+	status := h.must("storage_info images")
+	isAttached := func() bool {
+		return h.shell("CAIRN_CONFIG=%s cairn volume attachments ${vms}.vm-600-disk-0 --project pve -o name 2>/dev/null", h.AdminFile()) != ""
+	}
+	// The export blocks, because nothing reads more than its header.
+	startExport := func() (kill func()) {
+		export := h.command("bash", "-ec", `mkfifo pipe; cairn proxmox "$0" >pipe & exec 3<pipe; rm pipe
+			head -c 8 <&3 | wc -c | grep 8; cat; kill -KILL $!; ! wait $!`,
+			h.expand(`{"operation":"export","keyring":"/etc/pve/priv/storage/vms.cairn","prefix":"${vms}","disk":"vm-600-disk-0"}`))
+		return h.startUntilStopped(export)
+	}
+	kill := startExport()
+	if h.replay("status during an export", status.calls); !isAttached() {
+		h.t.Fatal("the status has detached a running export")
+	}
+	kill()
+	h.waitUntil(syncTimeout, "a status poll to deactivate the disk", func(context.Context) (bool, error) {
+		h.replay("status after a killed export", status.calls)
+		return h.shell("readlink %s || true", path) == "" && !isAttached(), nil
+	})
+
+	h.t.Log("a guest starts during the export, but has not opened its disk yet")
+	kill = startExport()
+	h.activate(disk)
+	kill()
+	h.must("storage_info images")
+	h.expectPattern(path, 0)
+	h.must("vdisk_free %s", disk)
+}
+
 // checkOwnership puts the disks of two storages and a foreign volume into one project.
 func (h *proxmoxHost) checkOwnership() {
 	h.runAsAdmin("volume create vm-100-disk-0 --size 1MiB")
-	h.must("pvesm add cairn second --keyring renewed.toml")
+	h.must("pvesm add cairn second --keyring pve.toml")
 	h.expectDisks("second")
 	h.must("pvesm free second:vm-100-disk-0")
 	h.must("pvesm alloc second 100 '' 1M")
 	h.must("pvesm remove second")
-	h.must("pvesm add cairn again --keyring renewed.toml --cairn-prefix ${second}")
+	h.must("pvesm add cairn again --keyring pve.toml --cairn-prefix ${second}")
 	h.runAsAdmin("volume attach ${second}.vm-100-disk-0 --host backup")
 	h.expectError("pvesm free again:vm-100-disk-0", "backup")
 	h.runAsAdmin("volume detach ${second}.vm-100-disk-0 --host backup")
@@ -295,10 +382,7 @@ func (h *proxmoxHost) checkMigration(target *proxmoxHost) {
 
 	h.t.Log("one that succeeds, although the credentials are renewed meanwhile")
 	target.activate(guestDisk)
-	h.createKeyring("third.toml", "cairn user create pve --role member --project pve --out third.toml")
-	h.must("pvesm set vms --keyring third.toml")
-	h.must("storage_info images") // Each host polls every 10 s.
-	target.must("storage_info images")
+	h.renewCredentials(target, strings.NewReplacer())
 	h.write(path, 9)
 	target.expectPattern(path, 9)
 	target.write(path, 10)
@@ -321,7 +405,19 @@ func (h *proxmoxHost) checkMigration(target *proxmoxHost) {
 // checkOutages starts with the guest on the other host.
 func (h *proxmoxHost) checkOutages(other *proxmoxHost) {
 	h.t.Log("the guest's host fails")
+	for range 2 {
+		h.must("vdisk_alloc vms 500 raw - 1024")
+	}
+	h.must("volume_snapshot vms:vm-500-disk-0 empty")
+	other.ownGuest(500)
+	other.write(other.activate("vms:vm-500-disk-0"), 1)
+	other.write(other.activate("vms:vm-500-disk-1"), 1)
 	other.cutPower()
+	h.shell("install -D /dev/null /etc/pve/offline/pve2")
+	h.must("volume_snapshot_rollback vms:vm-500-disk-0 empty")
+	h.expectPattern(h.activate("vms:vm-500-disk-0"), 0)
+	h.must("pvesm free vms:vm-500-disk-0")
+	h.must("pvesm free vms:vm-500-disk-1")
 	path := h.activate(guestDisk)
 	h.expectPattern(path, 12)
 	h.write(path, 13)
@@ -369,7 +465,8 @@ func (h *proxmoxHost) checkOutages(other *proxmoxHost) {
 	h.expectPattern(path, 13)
 	h.write(path, 14)
 
-	h.t.Log("the relay follows a failover without /etc/pve")
+	h.t.Log("the relay follows a failover with credentials that are newer than it, and without /etc/pve")
+	h.renewCredentials(h, strings.NewReplacer("create pve-2", "create pve-3", "delete pve", "delete pve-2", "renewed.toml", "third.toml"))
 	h.shell("mount -t tmpfs tmpfs /etc/pve")
 	var volume cairnv1.Share
 	h.waitUntil(syncTimeout, "a healthy volume", func(context.Context) (bool, error) {

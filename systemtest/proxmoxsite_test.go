@@ -195,15 +195,24 @@ func (h *proxmoxHost) shell(format string, args ...any) string {
 	return strings.TrimSpace(string(out))
 }
 
+// ownGuest moves the configuration of a guest to this host, or creates it.
+func (h *proxmoxHost) ownGuest(id int) {
+	h.shell("cd /etc/pve; rm -f nodes/*/qemu-server/%d.conf; install -D /dev/null nodes/$(hostname)/qemu-server/%[1]d.conf", id)
+}
+
 // startGuest keeps a disk open as QEMU does, until stop is called.
 func (h *proxmoxHost) startGuest(path string) (stop func()) {
-	guest := h.command("sh", "-c", `exec 3<>"$0"; echo; exec cat`, path)
-	input, err := guest.StdinPipe()
+	return h.startUntilStopped(h.command("sh", "-c", `exec 3<>"$0"; echo; exec cat`, path))
+}
+
+// startUntilStopped starts a command that prints a line when it is ready, and ends with its input.
+func (h *proxmoxHost) startUntilStopped(cmd *exec.Cmd) (stop func()) {
+	input, err := cmd.StdinPipe()
 	h.mustSucceed(err)
-	h.startAndAwaitLine(guest)
+	h.startAndAwaitLine(cmd)
 	return func() {
 		h.mustSucceed(input.Close())
-		h.mustSucceed(guest.Wait())
+		h.mustSucceed(cmd.Wait())
 	}
 }
 

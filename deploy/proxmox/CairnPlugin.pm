@@ -99,6 +99,19 @@ my sub read_last_line {
     }
 }
 
+# Returns what the Proxmox cluster knows about the nodes on which the guest of a disk may run.
+my sub cluster_state {
+    my ($disk) = @_;
+    my $members = PVE::Cluster::get_members() // {};
+    my $guests = PVE::Cluster::get_vmlist()->{ids} // {};
+    my ($vmid) = ($disk // '') =~ /\A(?:vm|base)-([0-9]+)-/;
+    return (
+        nodes => PVE::Cluster::get_nodelist(),
+        offlineNodes => [grep { !$members->{$_}->{online} } keys %$members],
+        guestNode => ($guests->{ $vmid // '' } // {})->{node},
+    );
+}
+
 # Executes an operation, and returns its result.
 my sub call {
     my ($storeid, $scfg, $operation, $timeout, %request) = @_;
@@ -110,7 +123,7 @@ my sub call {
         keyring => keyring_path($storeid),
         prefix => prefix($storeid, $scfg),
         type => '' . ($scfg->{'cairn-type'} // 'mirrored'),
-        nodes => PVE::Cluster::get_nodelist(),
+        cluster_state($request{disk}),
         %request,
     }, $input, $output);
     my $text = eval { read_last_line($reader, $timeout) };

@@ -42,10 +42,10 @@ package PVE::Cluster {
     }
 
     sub cfs_lock_storage { return cfs_lock_file(@_) }
-    sub get_nodelist { return [qw(pve1 pve2)] }
-    sub get_vmlist { return { ids => {} } }
     sub complete_vmid { return [] }
 }
+
+BEGIN { require './cluster.pl' }
 
 package PVE::RPCEnvironment {
     use base 'PVE::RESTEnvironment';

@@ -14,9 +14,9 @@ my ($version, $file) = map { /(.*)/s } @ARGV;
 my $storages;
 
 # This is all that the plugin uses of Proxmox.
+require './cluster.pl';
 sub PVE::Storage::APIVER { return $version }
 sub PVE::Storage::config { return { ids => $storages } }
-sub PVE::Cluster::get_nodelist { return [qw(pve1 pve2)] }
 sub PVE::Storage::Plugin::register { }
 $INC{'PVE/Storage/Plugin.pm'} = __FILE__;
 

@@ -36,10 +36,31 @@ func isSnapshotLink(link string) bool {
 
 func (p *Plugin) isThisHost(host string) bool { return host == p.Host }
 
-// isProxmoxHost compares the first labels, because the names of Proxmox's nodes have no domain.
-func (p *Plugin) isProxmoxHost(host string) bool {
+// nodeOf returns Proxmox's name for a host, which has no domain.
+func nodeOf(host string) string {
 	node, _, _ := strings.Cut(host, ".")
-	return p.isThisHost(host) || slices.Contains(p.Nodes, node)
+	return node
+}
+
+func (p *Plugin) isProxmoxHost(host string) bool {
+	return p.isThisHost(host) || slices.Contains(p.Nodes, nodeOf(host))
+}
+
+// checkNoGuestElsewhere rejects a disk that a guest may use on another node. Only that node can tell,
+// because a stopped guest's disk stays connected. But a guest runs only where its configuration is.
+func (p *Plugin) checkNoGuestElsewhere(volume *pb.Share) error {
+	if p.GuestNode == nodeOf(p.Host) {
+		return nil
+	}
+	for _, a := range volume.GetAttachments() {
+		host := a.GetWho()
+		if p.isThisHost(host) || !p.isProxmoxHost(host) || slices.Contains(p.OfflineNodes, nodeOf(host)) || cairn.RuleState(a.GetState()).Denied() {
+			continue
+		}
+		return fmt.Errorf("%s: may be %w by a guest on node %s; stop the guest and repeat this there, or if none uses it, run: cairn volume detach %s --host %s --project %s",
+			p.Disk, cairn.ErrInUse, nodeOf(host), volume.GetName(), host, volume.GetProject())
+	}
+	return nil
 }
 
 func (p *Plugin) isAttachedHere(volume *pb.Share) bool {
@@ -48,11 +69,13 @@ func (p *Plugin) isAttachedHere(volume *pb.Share) bool {
 	})
 }
 
-// activate waits for a cluster that is still starting, as after a power failure.
-func (p *Plugin) activate(ctx context.Context) error {
+// activate waits for a cluster that is still starting, as after a power failure. An export passes
+// open, which is called before anything can deactivate the device. The activation then ends when the
+// device is closed, unless Proxmox has requested it too.
+func (p *Plugin) activate(ctx context.Context, open func() error) error {
 	var reported string
 	return hypervisor.Retry(ctx, time.Second, isTransient, func() error {
-		err := p.activateOnce(ctx)
+		err := p.activateOnce(ctx, open)
 		if isTransient(err) && ctx.Err() == nil && err.Error() != reported {
 			reported = err.Error()
 			p.Notef("%s: waiting: %s", p.Disk, reported)
@@ -61,20 +84,20 @@ func (p *Plugin) activate(ctx context.Context) error {
 	})
 }
 
-func (p *Plugin) activateOnce(ctx context.Context) error {
+func (p *Plugin) activateOnce(ctx context.Context, open func() error) error {
 	link := p.linkPath(p.Snapshot)
 	if isSnapshotLink(link) {
 		snapshot, err := p.findSnapshot(ctx, p.Snapshot)
 		if err != nil {
 			return err
 		}
-		return p.createLink(ctx, link, snapshot.GetId(), func() error { return p.AttachSnapshot(ctx, snapshot) })
+		return p.createLink(ctx, link, snapshot.GetId(), open, func() error { return p.AttachSnapshot(ctx, snapshot) })
 	}
 	volume, err := p.findReadyVolume(ctx)
 	if err != nil {
 		return err
 	}
-	return p.createLink(ctx, link, volume.GetId(), func() error {
+	return p.createLink(ctx, link, volume.GetId(), open, func() error {
 		if err := p.releaseIfOutranked(ctx, volume.GetId()); err != nil {
 			return err
 		}
@@ -83,7 +106,7 @@ func (p *Plugin) activateOnce(ctx context.Context) error {
 }
 
 // createLink calls connect, and links to the device that it has created.
-func (p *Plugin) createLink(ctx context.Context, link, id string, connect func() error) error {
+func (p *Plugin) createLink(ctx context.Context, link, id string, open, connect func() error) error {
 	return withLock(ctx, filepath.Base(link), func() error {
 		old, err := readLink(link)
 		if err != nil {
@@ -94,6 +117,14 @@ func (p *Plugin) createLink(ctx context.Context, link, id string, connect func()
 				return err
 			}
 		}
+		if open == nil {
+			err = os.RemoveAll(exportMarker(link))
+		} else if old != id {
+			err = os.WriteFile(exportMarker(link), nil, 0o600)
+		}
+		if err != nil {
+			return err
+		}
 		// The link comes first, so that a deactivation finds whatever a failed attempt has left.
 		if err := os.MkdirAll(linkDir, 0o755); err != nil {
 			return err
@@ -103,7 +134,10 @@ func (p *Plugin) createLink(ctx context.Context, link, id string, connect func()
 				return err
 			}
 		}
-		return connect()
+		if err := connect(); err != nil || open == nil {
+			return err
+		}
+		return open()
 	})
 }
 
@@ -155,7 +189,10 @@ func (p *Plugin) release(ctx context.Context, link, id string) error {
 	if err := detach(ctx, id, p.isThisHost); err != nil {
 		return err
 	}
-	return os.RemoveAll(link)
+	if err := os.RemoveAll(link); err != nil {
+		return err
+	}
+	return os.RemoveAll(exportMarker(link))
 }
 
 // releaseOnThisHost deactivates the disk and its snapshots.
@@ -175,6 +212,9 @@ func (p *Plugin) releaseOnThisHost(ctx context.Context) error {
 // releaseEverywhere detaches a volume and its snapshots from the hosts of the Proxmox cluster, which
 // leaves disks of stopped guests active. Other hosts remain, and make the caller's next step fail.
 func (p *Plugin) releaseEverywhere(ctx context.Context, volume *pb.Share) error {
+	if err := p.checkNoGuestElsewhere(volume); err != nil {
+		return err
+	}
 	if err := p.releaseOnThisHost(ctx); err != nil {
 		return err
 	}

@@ -48,11 +48,7 @@ func removeDeviceWhenClosed(ctx context.Context, id string) error {
 
 // removeDevice returns cairn.ErrInUse while the device is mounted or open.
 func removeDevice(ctx context.Context, id string) error {
-	device, err := attach.Find(id)
-	if err == nil && device != "" {
-		err = checkClosed(device, id)
-	}
-	if err != nil {
+	if err := checkClosed(id); err != nil {
 		return err
 	}
 	return attach.Disconnect(ctx, id)
@@ -60,7 +56,11 @@ func removeDevice(ctx context.Context, id string) error {
 
 // checkClosed finds programs such as QEMU, which open a device without O_EXCL. It ignores the relay,
 // which has the ID as an argument.
-func checkClosed(device, id string) error {
+func checkClosed(id string) error {
+	device, err := attach.Find(id)
+	if err != nil || device == "" {
+		return err
+	}
 	descriptors, err := filepath.Glob("/proc/[0-9]*/fd/*")
 	if err != nil {
 		return err

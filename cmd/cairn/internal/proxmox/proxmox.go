@@ -27,6 +27,9 @@ type Request struct {
 	Type    string   // type of new volumes
 	Nodes   []string // the hosts of the Proxmox cluster
 
+	OfflineNodes []string // those of Nodes that have left the cluster's membership
+	GuestNode    string   // the one that has the configuration of Disk's guest; empty if none has
+
 	Disk      string
 	Snapshot  string
 	Guest     string // owner of a new disk
@@ -107,7 +110,11 @@ func (p *Plugin) dispatch(ctx context.Context) (any, error) {
 	case "check":
 		return nil, p.checkStorage(ctx)
 	case "status":
-		return p.status(ctx)
+		result, err := p.status(ctx)
+		if err == nil {
+			err = p.endKilledExports(ctx)
+		}
+		return result, err
 	case "list":
 		return p.listDisks(ctx)
 	case "size":
@@ -126,7 +133,7 @@ func (p *Plugin) dispatch(ctx context.Context) (any, error) {
 	case "free":
 		return nil, p.free(ctx)
 	case "activate":
-		return nil, p.activate(ctx)
+		return nil, p.activate(ctx, nil)
 	case "deactivate":
 		return nil, p.deactivate(ctx, p.Snapshot)
 	case "snapshot":

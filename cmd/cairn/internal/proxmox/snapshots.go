@@ -148,6 +148,9 @@ func (p *Plugin) listRollbackBlockers(ctx context.Context) ([]string, error) {
 			return nil, fmt.Errorf("volume %s: is attached to host %s, which is not in this Proxmox cluster; detach it first: %w", volume.GetName(), a.GetWho(), cairn.ErrInUse)
 		}
 	}
+	if err := p.checkNoGuestElsewhere(volume); err != nil {
+		return nil, err
+	}
 	_, err = p.API.Shares().RevertShare(ctx, &pb.RevertShareRequest{Mutation: &pb.Mutation{DryRun: true}, Share: volume.GetId(), Snapshot: target.GetId()})
 	switch cause, _ := cairn.CauseOf(err); cause {
 	case cairn.CauseAttached, cairn.CauseSnapshotAttached, cairn.CauseRevertDeletes:

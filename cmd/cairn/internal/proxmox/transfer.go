@@ -8,12 +8,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/rpc/attach"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -23,6 +26,9 @@ const (
 	chunkSize = 1 << 20
 	// stepTimeout bounds each step of a transfer, which as a whole has no deadline.
 	stepTimeout = 2 * time.Minute
+	// sweepTimeout is the part of a status poll in which it cleans up. The next poll continues.
+	sweepTimeout = 500 * time.Millisecond
+	exportSuffix = ".export"
 )
 
 // importDisk uses an import task, so that the cluster deletes the volume if this process dies.
@@ -94,26 +100,17 @@ func (p *Plugin) writeVolume(ctx context.Context, attachment *pb.Attachment, siz
 // exportDisk reads a local device, which unlike an export task also works for a disk that is active.
 func (p *Plugin) exportDisk(ctx context.Context) (err error) {
 	link := p.linkPath(p.Snapshot)
-	active, err := readLink(link)
-	if err != nil {
-		return err
-	}
-	if active == "" {
-		defer func() {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
-			defer cancel()
-			if err := p.deactivate(ctx, p.Snapshot); err != nil {
-				p.Notef("%s: remains active: %v", p.Disk, err)
-			}
-		}()
-	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), stepTimeout)
+		defer cancel()
+		if err := p.endExport(ctx, link); err != nil {
+			p.Notef("%s: remains active until a later status poll: %v", p.Disk, err)
+		}
+	}()
 	activation, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
-	if err := p.activate(activation); err != nil {
-		return err
-	}
-	device, err := os.Open(link)
-	if err != nil {
+	var device *os.File
+	if err := p.activate(activation, func() (err error) { device, err = os.Open(link); return err }); err != nil {
 		return err
 	}
 	defer device.Close()
@@ -127,6 +124,51 @@ func (p *Plugin) exportDisk(ctx context.Context) (err error) {
 			_, err = p.Stdout.Write(chunk)
 		}
 		err = errors.Join(err, ctx.Err())
+	}
+	return err
+}
+
+// exportMarker returns the path of a file that exists while only exports need a link.
+func exportMarker(link string) string { return filepath.Join(runDir, filepath.Base(link)+exportSuffix) }
+
+// endExport deactivates a disk that only exports have activated, unless one still has it open.
+func (p *Plugin) endExport(ctx context.Context, link string) error {
+	return withLock(ctx, filepath.Base(link), func() error {
+		if _, err := os.Stat(exportMarker(link)); errors.Is(err, fs.ErrNotExist) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		id, err := readLink(link)
+		if err != nil {
+			return err
+		}
+		if id == "" {
+			return os.Remove(exportMarker(link))
+		}
+		if err := checkClosed(id); errors.Is(err, cairn.ErrInUse) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		// An export writes nothing, and a flush could outlast the status poll.
+		if err := attach.DisconnectWithoutFlush(ctx, id); err != nil {
+			return err
+		}
+		return p.release(ctx, link, id)
+	})
+}
+
+// endKilledExports only logs what it cannot deactivate, because the storage still works.
+func (p *Plugin) endKilledExports(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, sweepTimeout)
+	defer cancel()
+	markers, err := filepath.Glob(exportMarker(p.volumeName("*")))
+	for _, marker := range markers {
+		name := strings.TrimSuffix(filepath.Base(marker), exportSuffix)
+		if err := p.endExport(ctx, filepath.Join(linkDir, name)); err != nil {
+			p.Notef("%s: remains active until a later status poll: %v", name, err)
+		}
 	}
 	return err
 }
