@@ -217,7 +217,10 @@ func (h *proxmoxHost) startUntilStopped(cmd *exec.Cmd) (stop func()) {
 }
 
 // outcome is what the plugin has done for one command of Proxmox.
-type outcome struct{ calls []pluginCall }
+type outcome struct {
+	calls  []pluginCall
+	stderr string
+}
 
 // run executes a command of record.pl, or replays its calls and compares their results.
 func (h *proxmoxHost) run(line string, shouldSucceed bool) outcome {
@@ -274,7 +277,7 @@ func (h *proxmoxHost) collectCalls(line string, cmd *exec.Cmd) outcome {
 	runErr := cmd.Run()
 	text, err := os.ReadFile(log.Name())
 	h.mustSucceed(err)
-	o := outcome{h.decode(string(text))}
+	o := outcome{h.decode(string(text)), stderr.String()}
 	h.t.Logf("%s (%.2f s) %s%s", line, o.seconds(), &stderr, o.err())
 	if runErr != nil && o.err() == "" || len(o.calls) == 0 || perlWarning.MatchString(stderr.String()+o.err()) {
 		h.t.Fatalf("%s: %v", line, runErr)

@@ -311,7 +311,7 @@ sub volume_rollback_is_possible {
     my ($class, $scfg, $storeid, $volname, $snapname, $blockers) = @_;
     my @newer = @{ call($storeid, $scfg, 'list-blockers', QUERY, disk => $volname, snapshot => $snapname) };
     push @$blockers, @newer if $blockers;
-    die "cannot roll back '$volname': a ZFS pool needs these newer snapshots to be deleted first: @newer\n" if @newer;
+    die "cannot roll back '$volname': a ZFS pool needs these newer snapshots to be deleted first: @newer; delete those that Proxmox does not list with: cairn snapshot delete\n" if @newer;
     return 1;
 }
 

@@ -214,8 +214,8 @@ func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libv
 		}
 	}
 	for _, other := range others {
-		// A type with multiattach would admit a second writer.
-		if d.IsExclusive() && !isIncoming && other.GetLevel() == string(cairn.AccessRW) {
+		// A type with multiattach would admit a second writer. An incoming host may have crashed.
+		if d.IsExclusive() && !isIncoming && !other.GetIncoming() && other.GetLevel() == string(cairn.AccessRW) {
 			return newHeldError(volume, other.GetHost())
 		}
 	}

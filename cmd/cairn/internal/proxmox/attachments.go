@@ -87,7 +87,7 @@ func (p *Plugin) activate(ctx context.Context, open func() error) error {
 func (p *Plugin) activateOnce(ctx context.Context, open func() error) error {
 	link := p.linkPath(p.Snapshot)
 	if isSnapshotLink(link) {
-		snapshot, err := p.findSnapshot(ctx, p.Snapshot)
+		snapshot, err := p.findSource(ctx)
 		if err != nil {
 			return err
 		}
@@ -130,6 +130,9 @@ func (p *Plugin) createLink(ctx context.Context, link, id string, open, connect 
 			return err
 		}
 		if old != id {
+			if err := removeLinksTo(id); err != nil {
+				return err
+			}
 			if err := os.Symlink(attach.StablePath(id), link); err != nil {
 				return err
 			}
@@ -139,6 +142,25 @@ func (p *Plugin) createLink(ctx context.Context, link, id string, open, connect 
 		}
 		return open()
 	})
+}
+
+// removeLinksTo removes the links of a disk that another host has renamed. They would lead a new
+// disk of the old name to this one.
+func removeLinksTo(id string) error {
+	links, err := filepath.Glob(filepath.Join(linkDir, "*"))
+	if err != nil {
+		return err
+	}
+	for _, link := range links {
+		target, err := readLink(link)
+		if err == nil && target == id {
+			err = errors.Join(os.RemoveAll(link), os.RemoveAll(exportMarker(link)))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // releaseIfOutranked removes an unused device that a stopped guest has left, if another host is

@@ -105,33 +105,6 @@ func (p *Plugin) deleteSnapshot(ctx context.Context) error {
 	return p.waitBriefly(ctx, resp)
 }
 
-// convertToTemplate renames last, so that every template has its snapshot.
-func (p *Plugin) convertToTemplate(ctx context.Context) (string, error) {
-	rest, ok := strings.CutPrefix(p.Disk, "vm-")
-	if !ok {
-		return "", fmt.Errorf("%s: is already a template: %w", p.Disk, cairn.ErrPrecondition)
-	}
-	volume, err := p.findReadyVolume(ctx)
-	if err != nil {
-		return "", err
-	}
-	if err := p.releaseEverywhere(ctx, volume); err != nil {
-		return "", err
-	}
-	// The disk may have changed since an interrupted conversion.
-	resp, err := p.API.Snapshots().DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Share: volume.GetId(), Snapshot: templateSnapshot})
-	if err == nil {
-		err = p.wait(ctx, resp)
-	}
-	if ignoreNotFound(err) != nil {
-		return "", err
-	}
-	if err := p.createSnapshot(ctx, volume.GetId(), templateSnapshot); err != nil {
-		return "", err
-	}
-	return "base-" + rest, p.renameVolume(ctx, volume, "base-"+rest)
-}
-
 // listRollbackBlockers returns the newer snapshots that a rollback would have to delete. Proxmox
 // calls it before it stops the guest, and leaves the guest locked if the rollback then fails.
 func (p *Plugin) listRollbackBlockers(ctx context.Context) ([]string, error) {

@@ -131,7 +131,7 @@ func (p *Plugin) allocate(ctx context.Context) (string, error) {
 
 // clone does not wait for a pool that has to copy the data, because Proxmox's lock expires first.
 func (p *Plugin) clone(ctx context.Context) (string, error) {
-	source, err := p.findSnapshot(ctx, p.Snapshot)
+	source, err := p.findSource(ctx)
 	if err != nil {
 		return "", err
 	}
@@ -153,6 +153,10 @@ func (p *Plugin) createDisk(ctx context.Context, size int64, sourceSnapshot stri
 	}
 	for _, note := range resp.GetNotes() {
 		p.Notef("%s: %s", p.Disk, note)
+	}
+	// Only an operator may exempt a volume from its project's schedule.
+	if when := resp.GetShare().GetBackupSchedule().GetWhen(); temporaryDisk.MatchString(p.Disk) && when != "" && when != cairn.Never {
+		p.Notef("%s: warning: is temporary, but its backups will never expire; put fleecing and saved memory on a storage without a backup schedule", p.Disk)
 	}
 	if err := wait(ctx, resp); err != nil {
 		return "", p.discard(ctx, resp.GetShare().GetId(), err)
@@ -222,6 +226,9 @@ func (p *Plugin) resize(ctx context.Context) (int64, error) {
 // scratchDisk matches the disks that Proxmox creates for one backup, or can generate again. They
 // would only fill the recycle bin.
 var scratchDisk = regexp.MustCompile(`^vm-[0-9]+-(cloudinit|fleece-[0-9]+|state-suspend-[0-9-]+)$`)
+
+// temporaryDisk matches the disks that Proxmox creates again and again.
+var temporaryDisk = regexp.MustCompile(`^vm-[0-9]+-(fleece|state)-`)
 
 func (p *Plugin) free(ctx context.Context) error {
 	volume, err := p.findVolume(ctx, p.Disk)
