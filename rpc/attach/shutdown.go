@@ -40,7 +40,7 @@ func Stop(ctx context.Context, id string, isServiceRunning bool) error {
 	}
 	if isServiceRunning {
 		// Each step is worth trying after an error in the previous one.
-		err = errors.Join(waitForOtherUnits(ctx), unmountAll(ctx, device), flush(device))
+		err = errors.Join(waitForOtherUnits(ctx), unmountAll(ctx, device), flush(device), awaitUdev(ctx))
 	}
 	return errors.Join(err, abort(ctx, id))
 }
@@ -148,6 +148,14 @@ func flush(device string) error {
 		return err
 	}
 	return errors.Join(file.Sync(), file.Close())
+}
+
+// awaitUdev lets a probe of the device end, whose reads would otherwise be logged as I/O errors.
+func awaitUdev(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
+	defer cancel()
+	_, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "udevadm", Args: []string{"settle"}})
+	return err
 }
 
 // abort removes the device of a volume even if it is in use. Its requests fail.
