@@ -217,6 +217,7 @@ var eventTexts = map[string]string{
 	"share.purging":          "share %s leaves the recycle bin, and its data is deleted",
 	"share.promotion_undone": "share %s returns to node %s: %s",
 	"share.reimaged":         "share %s was overwritten with an image",
+	"share.durability":       "share %s has the durability %s",
 	"share.data_accepted":    "share %s may have incomplete data, which a user has accepted",
 	"share.renamed":          "share %s is now %s",
 	"share.restored":         "share %s: node %s went back to older data, as after a restore from a backup; node %s has newer data and takes over",

@@ -67,6 +67,7 @@ const (
 	ReasonReplicaMissing   Reason = "replica_missing"
 	ReasonReplicasDiffer   Reason = "replicas_differ"
 	ReasonServerFault      Reason = "share_server_fault"
+	ReasonShareFull        Reason = "share_full"
 	ReasonSnapshotFault    Reason = "snapshot_fault"
 	ReasonStandbysApart    Reason = "standbys_apart"
 	ReasonStandbyDown      Reason = "standby_down"
@@ -143,8 +144,19 @@ const LoopStateBackup Loop = "state_backup"
 // LoopBackupCheck checks that a share with a schedule has a backup that would survive its disk.
 const LoopBackupCheck Loop = "backup_check"
 
+// The checks of a file share's usage.
+const (
+	LoopSpace     Loop = "space"      // Checks that it is below Share.WarningPercent.
+	LoopLastSpace Loop = "last_space" // Checks that writes are not about to fail.
+)
+
 // Reason returns the condition reason to report when the loop fails.
-func (l Loop) Reason() Reason { return Reason(l + "_failing") }
+func (l Loop) Reason() Reason {
+	if l == LoopSpace || l == LoopLastSpace {
+		return ReasonShareFull
+	}
+	return Reason(l + "_failing")
+}
 
 // ChecksService reports whether the loop checks that its node could serve shares.
 func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l == LoopPort }
@@ -152,7 +164,7 @@ func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
-	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState:
+	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace:
 		return HealthAtRisk
 	case LoopFlush:
 		return HealthUnavailable

@@ -94,7 +94,7 @@ type Share struct {
 	IsOnVolume bool `json:",omitempty" since:"9"`
 	// RolledBackAt is when such a share last lost acknowledged writes, as in a revert.
 	RolledBackAt int64 `json:",omitempty" since:"9"`
-	// FormattedSize is the size at which the file system of such a share was created or adopted.
+	// FormattedSize is the size for which the file system of such a share was laid out or adopted.
 	FormattedSize int64 `json:",omitempty" since:"9"`
 	// FencedHosts has the fenced attachments of a volume, oldest first, and at most one for each host.
 	FencedHosts []FencedHost `json:",omitempty" since:"10"`
@@ -112,6 +112,24 @@ type Share struct {
 	// IsDisplaced is set if a fault, a drain or a clean stop has moved the role of a synchronous volume.
 	// Any other promotion clears it.
 	IsDisplaced bool `json:",omitempty" since:"11"`
+	// DefersSyncs is set for DurableOnFlush.
+	DefersSyncs bool `json:",omitempty" since:"11"`
+	// WarnAt replaces DefaultWarnAt.
+	WarnAt *int64 `json:",omitempty" since:"11"`
+}
+
+// DefaultWarnAt is the usage, in percent of its size, from which a file share is degraded.
+const DefaultWarnAt = 80
+
+// WarningPercent returns the usage from which the share is degraded, or 0 if it never is.
+func (s *Share) WarningPercent() int64 {
+	switch {
+	case s.IsVolume():
+		return 0
+	case s.WarnAt != nil:
+		return *s.WarnAt
+	}
+	return DefaultWarnAt
 }
 
 // Incomplete describes a task that has failed to overwrite a volume.

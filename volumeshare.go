@@ -20,6 +20,32 @@ const MinVolumeShareSize = 300 << 20
 // allocation groups of the first size, and each mount reads all of them.
 const MaxVolumeShareGrowth = 128
 
+// MinFormattedSize is the size for which smaller file systems are laid out, so that all can reach
+// 16 TiB.
+const MinFormattedSize = 128 << 30
+
+// Durability specifies when the changes of an SMB share on a volume are durable on all replicas.
+type Durability string
+
+// The values of Durability.
+const (
+	// DurableAlways makes each change durable before it is acknowledged. It is the default.
+	DurableAlways Durability = "always"
+	// DurableOnFlush makes a change durable when a client flushes it, or else within a second.
+	DurableOnFlush Durability = "flush"
+)
+
+// Durability returns when the share's changes are durable, or "" if that cannot be chosen.
+func (s *Share) Durability() Durability {
+	switch {
+	case !s.IsOnVolume || s.Protocol != ProtocolSMB:
+		return ""
+	case s.DefersSyncs:
+		return DurableOnFlush
+	}
+	return DurableAlways
+}
+
 // VolumeShareTypes returns the built-in types of shares on volumes. A cluster stores each with the
 // first share that names it. The state machine uses these values, so a change needs a new command
 // version.

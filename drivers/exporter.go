@@ -158,6 +158,8 @@ type ExportSpec struct {
 	IsNew bool `json:"-"`
 	// RolledBackAt is Share.RolledBackAt. File handles are valid only while it stays the same.
 	RolledBackAt int64 `json:"-"`
+	// DefersSyncs is Share.DefersSyncs.
+	DefersSyncs bool `json:"-"`
 	// IsMounted is set if Root is on a mounted volume, whose device an NFS server must be able to read.
 	IsMounted bool `json:"-"`
 	// RecoveryDir, if not empty, is a directory for NFS client records that moves with the data.

@@ -251,10 +251,17 @@ func (v *View) appendLoopFailureConditions(ref cairn.Ref, project cairn.ProjectI
 		if node.State == cairn.NodeDown {
 			continue
 		}
-		all = append(all, cairn.Condition{
+		c := cairn.Condition{
 			Health: f.ID.Loop.Health(), Reason: f.ID.Loop.Reason(), Since: f.Since, LastSuccess: f.LastSuccess,
 			Message: fmt.Sprintf("%s fails on node %s: %s", f.ID.Loop, node.Name, f.Message),
-		})
+		}
+		if c.Reason == cairn.ReasonShareFull {
+			if f.ID.Loop == cairn.LoopSpace && v.LoopFailure(f.Node, cairn.LoopID{Loop: cairn.LoopLastSpace, Instance: f.ID.Instance}) != nil {
+				continue
+			}
+			c.Message, c.LastSuccess = f.Message, 0
+		}
+		all = append(all, c)
 	}
 	for i := range all {
 		all[i].Resource, all[i].Project = ref, project

@@ -28,6 +28,9 @@ type UpdateShare struct {
 	AcceptData bool  `since:"9"` // clears Share.Incomplete
 
 	DesiredReplicas *int64 `since:"9"`
+
+	Durability cairn.Durability `since:"11"`
+	WarnAt     *int64           `since:"11"`
 }
 
 func (*UpdateShare) opCode() Op                  { return OpUpdateShare }
@@ -67,7 +70,7 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		}
 		row.Bootable = *c.Bootable
 	}
-	if err := c.setVolumeFlags(tx, &row); err != nil {
+	if err := cmp.Or(c.setVolumeFlags(tx, &row), c.setWarnAt(&row), c.setDurability(tx, &row)); err != nil {
 		return "", err
 	}
 	if c.Protected != nil {
@@ -85,7 +88,7 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	putRow(tx, tx.shares, &row)
-	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) {
+	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) || row.DefersSyncs != old.DefersSyncs {
 		tx.notifyReplicaReconcilers(row.ID)
 	}
 	if c.DesiredReplicas != nil {
@@ -108,5 +111,32 @@ func (c *UpdateShare) setVolumeFlags(tx *Tx, row *cairn.Share) error {
 	if row.ReadOnly = *c.ReadOnly; row.ReadOnly {
 		return tx.checkUnused(row)
 	}
+	return nil
+}
+
+func (c *UpdateShare) setWarnAt(row *cairn.Share) error {
+	switch {
+	case c.WarnAt == nil:
+		return nil
+	case row.IsVolume():
+		return wrapf(cairn.ErrInvalid, "%s: only file shares warn of their usage", row.Ref())
+	case *c.WarnAt < 0 || *c.WarnAt > 99:
+		return wrapf(cairn.ErrInvalid, "%s: warning at %d%%: want 1 to 99, or 0 for no warning", row.Ref(), *c.WarnAt)
+	}
+	row.WarnAt = c.WarnAt
+	return nil
+}
+
+func (c *UpdateShare) setDurability(tx *Tx, row *cairn.Share) error {
+	switch {
+	case c.Durability == "" || c.Durability == row.Durability():
+		return nil
+	case c.Durability != cairn.DurableAlways && c.Durability != cairn.DurableOnFlush:
+		return wrapf(cairn.ErrInvalid, "%s: durability %.40q: want always or flush", row.Ref(), c.Durability)
+	case row.Durability() == "":
+		return wrapf(cairn.ErrNotSupported, "%s: only an SMB share with a synchronous type, such as %s, has a choice of durability", row.Ref(), cairn.MirroredShareType)
+	}
+	row.DefersSyncs = c.Durability == cairn.DurableOnFlush
+	tx.emitEvent("share.durability", row.Project, row.Ref(), row.Name, c.Durability)
 	return nil
 }

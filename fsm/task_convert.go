@@ -283,7 +283,7 @@ func (tx *Tx) setConversionStep(share *cairn.Share, task *cairn.Task, step strin
 // mirrors. After an error, the caller must undo its writes.
 func (tx *Tx) switchToVolume(old *cairn.Share, task *cairn.Task) error {
 	params, share := paramsOfConversion(task), *old
-	share.IsOnVolume, share.FormattedSize = true, share.Size
+	share.IsOnVolume, share.FormattedSize = true, tx.FormattedSizeFor(share.Size)
 	t := tx.OfferedType(params.Type)
 	if t == nil || !t.PutsFilesOnVolume() {
 		return notFoundError(cairn.KindType, params.Type)

@@ -113,7 +113,7 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	}
 	row := c.Share
 	row.Creator = tx.meta.Creator
-	if err := tx.setVolumeLayout(&row); err != nil {
+	if err := tx.setVolumeLayout(&row, c.Adopt != ""); err != nil {
 		return "", err
 	}
 	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {

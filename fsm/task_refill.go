@@ -122,7 +122,7 @@ func (tx *Tx) startRefill(c *Refill) {
 	row.Source, row.CopyOf, row.IsFromCachedImage, row.Pinned, row.Scheduled = "", "", false, false, 0
 	row.Restored, row.Recovery, row.Incomplete, row.Orphans, row.FencedHosts = 0, cairn.Recovery{}, cairn.Incomplete{}, nil, nil
 	if row.IsOnVolume {
-		row.FormattedSize = row.Size
+		row.FormattedSize = tx.FormattedSizeFor(row.Size)
 	}
 	// No limit applies, because the share has had this size before.
 	tx.adjustUsage(&row, cairn.Limits{Bytes: row.DesiredReplicas * row.Size}, +1)

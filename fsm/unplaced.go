@@ -106,7 +106,7 @@ func (v *View) checkUnplaced(u *UnplacedShare) error {
 }
 
 func (c *UpdateShare) applyToUnplaced(tx *Tx, row UnplacedShare) error {
-	if c.Name != nil || c.Protected != nil {
+	if c.Name != nil || c.Protected != nil || c.Durability != "" || c.WarnAt != nil {
 		return wrapf(cairn.ErrPrecondition, "share %s: is unplaced, and has no such setting; delete it, and create another one", c.ID)
 	}
 	row.DisplayName, row.Description = *cmp.Or(c.DisplayName, &row.DisplayName), *cmp.Or(c.Description, &row.Description)

@@ -90,7 +90,7 @@ func CheckCloneLayout(origin *cairn.Share, t *cairn.ShareType) error {
 
 // setVolumeLayout decides whether a new share is on a volume. If its type allows both layouts, a
 // clone has that of its origin, and any other share the one that the command specifies.
-func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
+func (tx *Tx) setVolumeLayout(row *cairn.Share, isAdopted bool) error {
 	origin := tx.Share(row.CopyOf)
 	if snap := tx.Snapshot(row.Source); snap != nil {
 		origin = tx.Share(snap.Share)
@@ -100,7 +100,9 @@ func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
 	}
 	t := tx.EffectiveType(row, tx.Type(row.Type))
 	if row.IsOnVolume = t.PutsFilesOnVolume(); row.IsOnVolume {
-		row.FormattedSize = row.Size
+		if row.FormattedSize = row.Size; !isAdopted {
+			row.FormattedSize = tx.FormattedSizeFor(row.Size)
+		}
 	}
 	if origin != nil {
 		if err := CheckCloneLayout(origin, t); err != nil {
@@ -109,6 +111,14 @@ func (tx *Tx) setVolumeLayout(row *cairn.Share) error {
 		row.FormattedSize = origin.FormattedSize
 	}
 	return cmp.Or(CheckVolumeShare(row, t), checkGrowth(row, row.Size))
+}
+
+// FormattedSizeFor returns Share.FormattedSize of a new file system.
+func (v *View) FormattedSizeFor(size int64) int64 {
+	if !v.hasVersion(largeGroupsVersion) {
+		return size
+	}
+	return max(size, cairn.MinFormattedSize)
 }
 
 // checkGrowth rejects a size at which the share's file system would be slow to mount.

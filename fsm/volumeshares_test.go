@@ -72,16 +72,34 @@ func TestMirroredShareTypeIsStoredForThreeNodes(t *testing.T) {
 }
 
 func TestGrowthOfShareOnVolumeIsLimited(t *testing.T) {
-	const create = "pools n1 files:1TiB:proto~nfs:with~volume_nfs; create-share home protocol=nfs type=local-share size=1GiB replicas=n1/files; report r-home present url=n1:home;"
+	const create = "pools n1 files:40TiB:proto~nfs:with~volume_nfs; create-share home protocol=nfs type=local-share size=1GiB replicas=n1/files; report r-home present url=n1:home;"
 	const snapshot = "create-snapshot s-home b; report r-home present url=n1:home p-b:present; create-share copy protocol=nfs type=local-share replicas=n1/files source=p-b "
 	for _, test := range []struct{ name, script, rejection string }{
-		{"to the limit", "extend s-home 128GiB", ""},
-		{"beyond it", "extend s-home 129GiB", "can have at most 128GiB"},
-		{"larger clone", snapshot + "size=129GiB", "can have at most 128GiB"},
+		{"to the limit", "extend s-home 16TiB", ""},
+		{"beyond it", "extend s-home 17TiB", "can have at most 16TiB"},
+		{"larger clone", snapshot + "size=17TiB", "can have at most 16TiB"},
 	} {
 		t.Run(test.name, func(t *testing.T) { expectLastCommand(t, create+test.script, test.rejection) })
 	}
-	if clone := expectLastCommand(t, create+snapshot+"size=100GiB", "").Share("s-copy"); clone.FormattedSize != 1<<30 {
+	if clone := expectLastCommand(t, create+snapshot+"size=200GiB", "").Share("s-copy"); clone.FormattedSize != cairn.MinFormattedSize {
 		t.Errorf("the clone counts as formatted with %d bytes, want those of its origin", clone.FormattedSize)
+	}
+}
+
+func TestOnlyNewFileSystemsHaveLargeGroups(t *testing.T) {
+	const create = "create-share home protocol=nfs type=local-share size=1GiB replicas=n1/files"
+	for name, test := range map[string]struct {
+		script string
+		want   int64
+	}{
+		"new":                {volumeSharePool + create, cairn.MinFormattedSize},
+		"adopted":            {volumeSharePool + create + " adopt=r-home found=3 on-volume", 1 << 30},
+		"before the upgrade": {volumeSharePool + "node n1 version=10;" + create, 1 << 30},
+	} {
+		t.Run(name, func(t *testing.T) {
+			if got := expectLastCommand(t, test.script, "").Share("s-home").FormattedSize; got != test.want {
+				t.Errorf("formatted for %d bytes, want %d", got, test.want)
+			}
+		})
 	}
 }

@@ -57,6 +57,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Rate:        w.Rate,
 				Primary:     w.primary,
 				IsNew:       isNew(w.Share, row),
+				DefersSyncs: w.Share.DefersSyncs,
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
@@ -106,7 +107,7 @@ func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Name == b.Name && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
 		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server && a.Primary == b.Primary &&
-		a.RolledBackAt == b.RolledBackAt && slices.EqualFunc(a.Rules, b.Rules, isSameRule)
+		a.RolledBackAt == b.RolledBackAt && a.DefersSyncs == b.DefersSyncs && slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 
 func isSameRule(a, b cairn.AccessRule) bool {

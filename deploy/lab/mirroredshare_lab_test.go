@@ -240,7 +240,7 @@ func (s *mirroredShare) checkFileSystem(server *local.Server) {
 		s.Fatalf("%s: has the volumes %q, want one", server.Name, volumes)
 	}
 	s.run("sh", "-ec", `cd "$1"; cp --sparse=auto "$0" copy; mkdir point; mount -o loop,nouuid copy point; umount point
-		xfs_repair -n -f copy; rm copy`, volumes[0], s.TempDir())
+		xfs_repair -n -o force_geometry -f copy; rm copy`, volumes[0], s.TempDir())
 }
 
 // shareClient is testdata/shareclient.py on a mount.

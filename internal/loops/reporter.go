@@ -208,6 +208,10 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && replica.Role == cairn.RoleActive {
 			return string(replica.Share)
 		}
+	case cairn.LoopSpace, cairn.LoopLastSpace:
+		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && hasSpaceCheck(view.Share(replica.Share), replica) {
+			return string(replica.Share)
+		}
 	case cairn.LoopAddress:
 		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.ServiceAddress(s.ID).IsValid() && !s.Deleted() && view.Replica(s.Active).Node == r.Node {
 			return id.Instance

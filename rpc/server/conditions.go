@@ -200,6 +200,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolSlow:
 		return "check the disk, its cable and the kernel's log; move its replicas away before you replace it: cairn why " + target
+	case cairn.ReasonShareFull:
+		return "delete files, extend the share, or change its limit with cairn share set --warn-at; to extend it: cairn share extend --help"
 	case cairn.ReasonPoolFull:
 		if c.Project != "" {
 			return "delete its snapshots, and delete or trim data that no snapshot contains; an administrator can extend the pools or move replicas: cairn replica list " + target

@@ -69,6 +69,9 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		}
 	}
 	out.DesiredReplicas, out.AllowedZones, out.ApartFrom = int32(v.DesiredReplicas(s)), v.AllowedZones(s), toStrings(s.ApartFrom)
+	if out.Durability = string(s.Durability()); s.WarnAt != nil {
+		out.WarnAtPercent = new(int32(*s.WarnAt))
+	}
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
 		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)

@@ -95,6 +95,9 @@ func requiredLeaderVersion(req any) uint32 {
 	switch r := req.(type) {
 	case *pb.UpdateShareRequest:
 		isSet, version = r.ReadOnly != nil || r.GetAcceptData(), fsm.VolumeUseVersion
+		if r.GetDurability() != "" || r.WarnAtPercent != nil {
+			isSet, version = true, fsm.ShareSettingsVersion
+		}
 	case *pb.PutDocumentRequest:
 		isSet, version = r.GetDocument() != nil && r.GetDocument().ReservedFor != nil, fsm.VolumeUseVersion
 	case *pb.CreateShareRequest:

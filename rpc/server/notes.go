@@ -194,7 +194,7 @@ func growthNotes(out outcome, share *pb.Share, isClone bool) []string {
 	formatted := row.FormattedSize
 	// A preview lacks that size, and a clone inherits it.
 	if formatted == 0 && !isClone && (row.IsOnVolume || t != nil && t.PutsFilesOnVolume()) {
-		formatted = share.GetSize()
+		formatted = out.view.FormattedSizeFor(share.GetSize())
 	}
 	if formatted == 0 {
 		return nil
@@ -203,5 +203,17 @@ func growthNotes(out outcome, share *pb.Share, isClone bool) []string {
 }
 
 func describeGrowth(formatted int64) string {
-	return fmt.Sprintf("it can grow to %s, which is %d times the first size of its file system", cairn.FormatSize(cairn.MaxVolumeShareGrowth*formatted), cairn.MaxVolumeShareGrowth)
+	return "it can grow to " + cairn.FormatSize(cairn.MaxVolumeShareGrowth*formatted)
+}
+
+// durabilityNotes reports what a change of durability costs.
+func durabilityNotes(s *cairn.Share, next cairn.Durability) []string {
+	if next == "" || next == s.Durability() {
+		return nil
+	}
+	notes := []string{"its clients reconnect, and must open their files again"}
+	if next == cairn.DurableOnFlush {
+		notes = append(notes, "a crash of its node can now lose the last second of changes that clients have not flushed")
+	}
+	return notes
 }

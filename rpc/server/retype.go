@@ -90,7 +90,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		task.Warnings = append(task.Warnings, retainedMirrorNotes(out.view, c.Share)...)
 		task.Warnings = append(task.Warnings, backupNotes...)
 		if c.IsConversion && found != nil {
-			task.Warnings = append(task.Warnings, fmt.Sprintf("%s: after the conversion, %s", found.Ref(), describeGrowth(found.Size)))
+			task.Warnings = append(task.Warnings, fmt.Sprintf("%s: after the conversion, %s", found.Ref(), describeGrowth(out.view.FormattedSizeFor(found.Size))))
 		}
 	}
 	response.Share, err = lookUpSharePB(out.view, string(c.Share))

@@ -36,9 +36,9 @@ func TestNewShareKeepsItsType(t *testing.T) {
 		isOnVolume              bool
 		wantType, note          string
 	}{
-		"only volumes":             {n1: "volume", isOnVolume: true, note: "can grow to 128GiB"},
-		"own type, only volumes":   {n1: "volume", shareType: "plain", isOnVolume: true, note: "can grow to 128GiB"},
-		"type with a volume":       {n1: "volume", shareType: cairn.LocalShareType, size: 2 * gib, isOnVolume: true, note: "can grow to 256GiB"},
+		"only volumes":             {n1: "volume", isOnVolume: true, note: "can grow to 16TiB"},
+		"own type, only volumes":   {n1: "volume", shareType: "plain", isOnVolume: true, note: "can grow to 16TiB"},
+		"type with a volume":       {n1: "volume", shareType: cairn.LocalShareType, size: 2 * gib, isOnVolume: true, note: "can grow to 16TiB"},
 		"direct, as in releases":   {n1: "direct volume", note: "change its type to local-share"},
 		"type without snapshots":   {n1: "direct volume", shareType: "plain"},
 		"first pool has snapshots": {n1: "direct live volume", n2: "direct volume"},

@@ -200,6 +200,9 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		if req.DesiredReplicas != nil {
 			c.DesiredReplicas = new(int64(req.GetDesiredReplicas()))
 		}
+		if c.Durability = cairn.Durability(req.GetDurability()); req.WarnAtPercent != nil {
+			c.WarnAt = new(int64(req.GetWarnAtPercent()))
+		}
 		return c
 	}
 	var found *cairn.Share
@@ -212,9 +215,10 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 		if found, err = callerOf(ctx).findShare(v, req.GetShare(), req.GetProject()); err != nil {
 			return nil, err
 		}
-		if req.DesiredReplicas != nil {
+		if notes = nil; req.DesiredReplicas != nil {
 			notes = desiredReplicaNotes(v, found, int(req.GetDesiredReplicas()))
 		}
+		notes = append(notes, durabilityNotes(found, cairn.Durability(req.GetDurability()))...)
 		_, err = cairn.ParseSquash(found.Protocol, applyMetadataUpdate(found.Metadata, req))
 		return command(found.ID), err
 	}
@@ -280,6 +284,7 @@ func previewUpdatedShare(v *fsm.View, share *cairn.Share, req *pb.UpdateShareReq
 	if req.DesiredReplicas != nil {
 		response.DesiredReplicas = req.GetDesiredReplicas()
 	}
+	response.Durability, response.WarnAtPercent = cmp.Or(req.GetDurability(), response.GetDurability()), cmp.Or(req.WarnAtPercent, response.WarnAtPercent)
 	if req.GetAcceptData() {
 		response.Incomplete = ""
 	}

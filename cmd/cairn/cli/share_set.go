@@ -18,14 +18,19 @@ func (a *App) newShareSetCmd(n shareKind) *cobra.Command {
 	var displayName *string
 	var remove []string
 	var bootable, protected, readOnly, acceptData bool
-	var replicas int32
+	var replicas, warnAt int32
+	var durability string
 	retype := &pb.RetypeShareRequest{}
 	features, conversionHelp := withOutput|withProject|withDryRun, ""
 	if n != volumes {
 		features, conversionHelp = features|withConfirm, `
 
 An NFS or SMB share gets a synchronous type, such as mirrored-share, by a conversion. It is not served during the last pass
-of the copy, and its clients must then mount it again. The command says so first. cairn task wait shows the outcome.`
+of the copy, and its clients must then mount it again. The command says so first. cairn task wait shows the outcome.
+
+--durability flush makes small files much faster on an SMB share with such a type. What a client flushes is still safe on all
+replicas at once, but other changes only within a second. If the share's node crashes or loses power, files that were
+saved in that second can be old, missing, empty or incomplete. Planned moves and stops lose nothing.`
 	}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{
@@ -41,7 +46,7 @@ cairn share set docs --protected
 cairn share set docs --type fast`,
 		features: features,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName, AcceptData: acceptData}
+			in := &pb.UpdateShareRequest{Share: args[0], RemoveMetadata: remove, DisplayName: displayName, AcceptData: acceptData, Durability: durability}
 			if cmd.Flags().Changed("description") {
 				in.Description = &description
 			}
@@ -64,7 +69,10 @@ cairn share set docs --type fast`,
 			if cmd.Flags().Changed("replicas") {
 				in.DesiredReplicas = &replicas
 			}
-			switch changes := in.DesiredReplicas != nil || len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil || in.ReadOnly != nil || acceptData; {
+			if cmd.Flags().Changed("warn-at") {
+				in.WarnAtPercent = &warnAt
+			}
+			switch changes := durability != "" || in.WarnAtPercent != nil || in.DesiredReplicas != nil || len(set)+len(remove) > 0 || in.Description != nil || in.DisplayName != nil || in.Bootable != nil || in.Protected != nil || in.ReadOnly != nil || acceptData; {
 			case changes && retype.GetType() != "":
 				return usagef("%s: --type cannot be combined with other changes; make them with a separate command", shareNameToRef(args[0]))
 			case retype.GetType() != "":
@@ -87,6 +95,9 @@ cairn share set docs --type fast`,
 		cmd.Flags().BoolVar(&bootable, "bootable", false, "mark it as bootable; --bootable=false removes the mark")
 		cmd.Flags().BoolVar(&readOnly, "read-only", false, "let hosts attach it only for reading; --read-only=false allows writing again")
 		cmd.Flags().BoolVar(&acceptData, "accept-data", false, "use its data as it is, although a restore or import did not finish")
+	} else {
+		cmd.Flags().StringVar(&durability, "durability", "", "`WHEN` changes over SMB are durable: always (the default), or flush")
+		cmd.Flags().Int32Var(&warnAt, "warn-at", 0, "`PERCENT` of its size from which the share is degraded, at first 80; 0 turns that off")
 	}
 	return cmd
 }
@@ -102,6 +113,9 @@ func updateShare(ctx context.Context, r *runner, action string, in *pb.UpdateSha
 	}
 	if in.DesiredReplicas != nil && resp.GetShare().GetDesiredReplicas() == 0 {
 		return preconditionf("%s: the leader cannot set the number of replicas; upgrade all nodes first", shareRef(resp.GetShare()))
+	}
+	if in.GetDurability() != "" && resp.GetShare().GetDurability() == "" || in.WarnAtPercent != nil && resp.GetShare().WarnAtPercent == nil {
+		return preconditionf("%s: the leader does not know this setting; upgrade all nodes first", shareRef(resp.GetShare()))
 	}
 	r.printNotes(shareRef(resp.GetShare()), resp.GetNotes())
 	r.printIfDryRun("change %s: %s", shareNameToRef(in.GetShare()), action)

@@ -44,11 +44,14 @@ attachment, so use this command only if the machine no longer exists.`,
 	})
 }
 
-// formatRestrictions lists what limits the use of a volume.
+// formatRestrictions lists what limits the use of a share or volume.
 func formatRestrictions(_ formatter, s *pb.Share) string {
 	var all []string
 	if s.GetIncomplete() != "" {
 		all = append(all, "incomplete")
+	}
+	if s.GetDurability() == string(cairn.DurableOnFlush) {
+		all = append(all, "durability:flush")
 	}
 	if s.GetReadOnly() {
 		all = append(all, "read-only")

@@ -31,13 +31,18 @@ type gauges struct {
 // newUsageMeter creates the component that measures space usage in the pools. It counts users'
 // snapshots, but not the internal snapshots of replication.
 func newUsageMeter(state interface{ View() *fsm.View }, tracker *loops.Tracker, logger *slog.Logger) *usage.Meter {
-	return &usage.Meter{
+	meter := &usage.Meter{
 		Wanted: func(id cairn.SnapshotID) bool { return state.View().Snapshot(id) != nil },
-		Observe: func(id cairn.PoolID, err error) {
-			tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
-		},
 		Logger: logger,
 	}
+	meter.Observe = func(id cairn.PoolID, err error) {
+		tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopUsage, Instance: string(id)}, err)
+		tracker.CheckSpace(state.View(), id, func(replica cairn.ReplicaID) (int64, bool) {
+			reading, isKnown := meter.Read(id, usage.Place{Replica: replica})
+			return reading.Bytes, isKnown
+		})
+	}
+	return meter
 }
 
 // usedBytes returns the most recently measured space usage of an exported share, or 0 before the

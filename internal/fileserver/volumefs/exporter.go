@@ -85,12 +85,14 @@ type exporter struct {
 // ServesPrimary implements drivers.PrimaryServer.
 func (exporter) ServesPrimary() bool { return true }
 
-// modeFor defers writes only for an NFS server that restarts with each mount. That changes its write
-// verifier, so clients repeat what they have not committed. No other client would.
+// modeFor defers writes on request, and for an NFS server that restarts with each mount. That changes
+// its write verifier, so clients repeat what they have not committed. No other client would.
 func (x exporter) modeFor(spec drivers.ExportSpec) mode {
 	switch {
 	case spec.ID.Snapshot != "":
 		return readOnly
+	case spec.DefersSyncs:
+		return periodic
 	case x.protocol == cairn.ProtocolNFS && spec.Address.IsValid():
 		return writeBack
 	}
@@ -150,6 +152,7 @@ func (x exporter) ensureMounted(ctx context.Context, e *export, spec drivers.Exp
 		}
 		go f.followFreeSpace()
 		go f.retrim()
+		go f.syncPeriodically()
 		go f.watch(func() { x.mounter.config.Broken(x.protocol, spec.ID.Replica) })
 	}
 	x.mounter.update(func() { e.fs, e.protocol, e.spec = f, x.protocol, spec })
@@ -178,6 +181,7 @@ func (x exporter) withdraw(ctx context.Context, e *export) error {
 	if err != nil {
 		return err
 	}
+	x.mounter.syncBeforeUnmount(ctx, e)
 	return x.mounter.unmountExport(e)
 }
 
@@ -203,7 +207,7 @@ func (x exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 		}
 		spec := &all[i]
 		spec.Root, spec.Staging, spec.EnforceSize, spec.Primary, spec.Size = e.spec.Root, e.spec.Staging, e.spec.EnforceSize, e.spec.Primary, min(e.size, e.spec.Size)
-		spec.RolledBackAt = e.spec.RolledBackAt
+		spec.RolledBackAt, spec.DefersSyncs = e.spec.RolledBackAt, e.spec.DefersSyncs
 		if !isServed || e.fs.isBroken.Load() {
 			spec.Root = ""
 		}

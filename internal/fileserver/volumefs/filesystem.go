@@ -46,6 +46,8 @@ const (
 	writeThrough mode = iota
 	// writeBack defers only file data, until fsync.
 	writeBack
+	// periodic defers everything, until fsync or the next round of syncPeriodically.
+	periodic
 	// bulk defers everything, until syncfs.
 	bulk
 	readOnly
@@ -60,7 +62,7 @@ func (m mode) mountOptions() (flags uintptr, options string) {
 		return safe | unix.MS_SYNCHRONOUS, "nouuid,discard,wsync"
 	case writeBack:
 		return safe, "nouuid,discard,wsync"
-	case bulk:
+	case periodic, bulk:
 		return safe, "nouuid,discard"
 	}
 	return safe | unix.MS_RDONLY, "nouuid"
@@ -100,7 +102,7 @@ func (m *Mounter) mount(ctx context.Context, v volume, mode mode) (_ *fileSystem
 		}
 	}()
 	device := &relabeled{Device: v.device, uuid: v.uuid}
-	if mode == writeThrough || mode == writeBack {
+	if mode != bulk && mode != readOnly {
 		if _, ok := v.current.get().(sparseDevice); ok {
 			f.trimmer = startTrimmer(v)
 			device.Device = f.trimmer

@@ -47,13 +47,13 @@ func (m *Mounter) formatIfBlank(ctx context.Context, v volume) error {
 	}
 	stop := context.AfterFunc(ctx, loop.Fail)
 	defer stop()
-	if err := errors.Join(m.runMkfs(ctx, loop.Path(), v.uuid.String()), loop.Close()); err != nil {
+	if err := errors.Join(m.runMkfs(ctx, loop.Path(), v.uuid.String(), v.device.Size()), loop.Close()); err != nil {
 		return err
 	}
 	return device.commit(ctx)
 }
 
-func (m *Mounter) runMkfs(ctx context.Context, device, uuid string) error {
+func (m *Mounter) runMkfs(ctx context.Context, device, uuid string, size int64) error {
 	run := tool.NewMachine()
 	compatible, err := xfs.CompatibleOptions(ctx, run)
 	if err != nil {
@@ -70,8 +70,25 @@ func (m *Mounter) runMkfs(ctx context.Context, device, uuid string) error {
 	}
 	// The log has a fixed size, because each failover and each mount of a snapshot replays it.
 	options := []string{"-q", "-f", "-K", "-m", "uuid=" + uuid, "-l", "size=64m", "-p", file.Name()}
-	_, err = run.Run(ctx, tool.Cmd{Name: "mkfs.xfs", Args: slices.Concat(options, compatible, []string{device})})
+	_, err = run.Run(ctx, tool.Cmd{Name: "mkfs.xfs", Args: slices.Concat(options, compatible, layoutOptions(size, len(compatible) > 0), []string{device})})
 	return err
+}
+
+// layoutOptions gives a small file system the allocation groups of cairn.MinFormattedSize. mkfs.xfs
+// makes none larger than the device, so enlargeOnlyGroup completes that. Since 5.19 it needs
+// permission for a single group.
+func layoutOptions(size int64, needsPermission bool) []string {
+	if size >= cairn.MinFormattedSize {
+		return nil
+	}
+	options := []string{"-l", "agnum=0", "-d", fmt.Sprint("agsize=", groupSize)}
+	if size <= groupSize {
+		options = []string{"-d", "agcount=1"}
+	}
+	if needsPermission {
+		options = append(options, "--unsupported")
+	}
+	return options
 }
 
 func isZero(data []byte) bool { return bytes.Count(data, []byte{0}) == len(data) }
@@ -119,6 +136,7 @@ func (d *deferredSuperblock) commit(ctx context.Context) error {
 	if !bytes.HasPrefix(d.first, []byte(superblockMagic)) {
 		return fmt.Errorf("mkfs.xfs has written no superblock: %w", cairn.ErrCorrupt)
 	}
+	enlargeOnlyGroup(d.first)
 	if err := d.Device.Flush(ctx); err != nil {
 		return err
 	}

@@ -180,7 +180,7 @@ func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
 			e = *found
 		}
 	})
-	if e.fs == nil || e.fs.mode != writeBack {
+	if e.fs == nil || e.fs.mode != writeBack && e.fs.mode != periodic {
 		return nil
 	}
 	ctx, cancel := m.untilBlocked(ctx, e.spec)
@@ -246,6 +246,7 @@ func (m *Mounter) Close(stopServers func() error) error {
 				return err
 			}
 			defer m.unlockExport(id, e)
+			m.syncBeforeUnmount(context.Background(), e)
 			return m.unmountExport(e)
 		})
 	}

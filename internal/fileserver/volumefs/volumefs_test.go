@@ -38,6 +38,7 @@ type disk struct {
 	// blockedBy is the result of WhyBlocked while isStale is set.
 	blockedBy error
 	losses    uint64
+	size      atomic.Int64
 
 	mu               sync.Mutex
 	durable, current map[int64][]byte
@@ -79,7 +80,7 @@ func (d *disk) WhyBlocked() error {
 }
 
 func (d *disk) Losses() uint64 { return d.losses }
-func (d *disk) Size() int64    { return cairn.MinVolumeShareSize }
+func (d *disk) Size() int64    { return max(d.size.Load(), cairn.MinVolumeShareSize) }
 func (d *disk) Close() error   { return nil }
 
 func (d *disk) Read(_ context.Context, p []byte, offset int64) error {

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"math/bits"
 	"os"
 	"sync/atomic"
 	"unsafe"
@@ -12,6 +13,7 @@ import (
 	"github.com/google/uuid"
 	"golang.org/x/sys/unix"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/localdisk"
 )
@@ -21,10 +23,33 @@ const blockSize = localdisk.LoopBlockSize
 
 // Fields of the superblock, from struct xfs_dsb in Linux's xfs_format.h.
 const (
-	superblockMagic = "XFSB"
-	uuidOffset      = 32
-	crcOffset       = 224
+	superblockMagic   = "XFSB"
+	uuidOffset        = 32
+	groupBlocksOffset = 84
+	groupCountOffset  = 88
+	groupLogOffset    = 124
+	crcOffset         = 224
 )
+
+// groupSize is the size of the four allocation groups that mkfs.xfs gives cairn.MinFormattedSize.
+const groupSize = cairn.MinFormattedSize / 4
+
+// enlargeOnlyGroup turns the single allocation group of a new file system into the short last group
+// of groupSize. The numbers of blocks and inodes in the first group do not depend on that size.
+func enlargeOnlyGroup(superblock []byte) {
+	const blocks = groupSize / blockSize
+	if binary.BigEndian.Uint32(superblock[groupCountOffset:]) != 1 || binary.BigEndian.Uint32(superblock[groupBlocksOffset:]) >= blocks {
+		return
+	}
+	binary.BigEndian.PutUint32(superblock[groupBlocksOffset:], blocks)
+	superblock[groupLogOffset] = byte(bits.Len32(blocks - 1))
+	updateChecksum(superblock)
+}
+
+func updateChecksum(superblock []byte) {
+	binary.LittleEndian.PutUint32(superblock[crcOffset:], 0)
+	binary.LittleEndian.PutUint32(superblock[crcOffset:], crc32.Checksum(superblock[:blockSize], crc32.MakeTable(crc32.Castagnoli)))
+}
 
 // relabeled reports another UUID to the programs that read a mounted device. Ganesha identifies a
 // file system by that UUID, which snapshots and clones inherit. Changing it on the disk would need
@@ -44,8 +69,7 @@ func (r *relabeled) Read(ctx context.Context, p []byte, offset int64) error {
 	err := r.Device.Read(ctx, p, offset)
 	if err == nil && offset == 0 && r.isMounted.Load() {
 		copy(p[uuidOffset:], r.uuid[:])
-		binary.LittleEndian.PutUint32(p[crcOffset:], 0)
-		binary.LittleEndian.PutUint32(p[crcOffset:], crc32.Checksum(p[:blockSize], crc32.MakeTable(crc32.Castagnoli)))
+		updateChecksum(p)
 	}
 	return err
 }

@@ -143,8 +143,12 @@ type Share struct {
 	BackupScheduleInheritedFrom string `protobuf:"bytes,57,opt,name=backup_schedule_inherited_from,json=backupScheduleInheritedFrom,proto3" json:"backup_schedule_inherited_from,omitempty"`
 	// True if a revert has to delete the newer snapshots, because a replica is on ZFS.
 	RevertDeletesSnapshots bool `protobuf:"varint,58,opt,name=revert_deletes_snapshots,json=revertDeletesSnapshots,proto3" json:"revert_deletes_snapshots,omitempty"`
-	unknownFields          protoimpl.UnknownFields
-	sizeCache              protoimpl.SizeCache
+	// As in UpdateShareRequest; empty if it cannot be chosen for this share.
+	Durability string `protobuf:"bytes,70,opt,name=durability,proto3" json:"durability,omitempty"`
+	// As in UpdateShareRequest; absent if the default applies.
+	WarnAtPercent *int32 `protobuf:"varint,71,opt,name=warn_at_percent,json=warnAtPercent,proto3,oneof" json:"warn_at_percent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
@@ -560,6 +564,20 @@ func (x *Share) GetRevertDeletesSnapshots() bool {
 		return x.RevertDeletesSnapshots
 	}
 	return false
+}
+
+func (x *Share) GetDurability() string {
+	if x != nil {
+		return x.Durability
+	}
+	return ""
+}
+
+func (x *Share) GetWarnAtPercent() int32 {
+	if x != nil && x.WarnAtPercent != nil {
+		return *x.WarnAtPercent
+	}
+	return 0
 }
 
 // Scrub describes the comparisons of a synchronous volume's replicas.
@@ -2473,8 +2491,16 @@ type UpdateShareRequest struct {
 	// New number of replicas, if set. The cluster adds those that are missing. To have fewer than the
 	// share has, use RemoveReplica.
 	DesiredReplicas *int32 `protobuf:"varint,16,opt,name=desired_replicas,json=desiredReplicas,proto3,oneof" json:"desired_replicas,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// For an SMB share with a synchronous type: "always" makes each change durable on all replicas
+	// before it is acknowledged. "flush" does that for flushes and write-through, and for other
+	// changes within a second, so a crash can lose those. A change disconnects the share's clients.
+	// Empty leaves it unchanged.
+	Durability string `protobuf:"bytes,30,opt,name=durability,proto3" json:"durability,omitempty"`
+	// The usage from which a file share is degraded, if set: 1 to 99, or 0 for no warning. The default
+	// is 80.
+	WarnAtPercent *int32 `protobuf:"varint,31,opt,name=warn_at_percent,json=warnAtPercent,proto3,oneof" json:"warn_at_percent,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *UpdateShareRequest) Reset() {
@@ -2615,6 +2641,20 @@ func (x *UpdateShareRequest) GetAcceptData() bool {
 func (x *UpdateShareRequest) GetDesiredReplicas() int32 {
 	if x != nil && x.DesiredReplicas != nil {
 		return *x.DesiredReplicas
+	}
+	return 0
+}
+
+func (x *UpdateShareRequest) GetDurability() string {
+	if x != nil {
+		return x.Durability
+	}
+	return ""
+}
+
+func (x *UpdateShareRequest) GetWarnAtPercent() int32 {
+	if x != nil && x.WarnAtPercent != nil {
+		return *x.WarnAtPercent
 	}
 	return 0
 }
@@ -4277,7 +4317,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xe3\x10\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xc4\x11\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4343,14 +4383,19 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"apart_from\x186 \x03(\tR\tapartFrom\x12A\n" +
 	"\x0fbackup_schedule\x188 \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12C\n" +
 	"\x1ebackup_schedule_inherited_from\x189 \x01(\tR\x1bbackupScheduleInheritedFrom\x128\n" +
-	"\x18revert_deletes_snapshots\x18: \x01(\bR\x16revertDeletesSnapshots\x1a;\n" +
+	"\x18revert_deletes_snapshots\x18: \x01(\bR\x16revertDeletesSnapshots\x12\x1e\n" +
+	"\n" +
+	"durability\x18F \x01(\tR\n" +
+	"durability\x12+\n" +
+	"\x0fwarn_at_percent\x18G \x01(\x05H\x01R\rwarnAtPercent\x88\x01\x01\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\xa8\x02\n" +
+	"\r_display_nameB\x12\n" +
+	"\x10_warn_at_percent\"\xa8\x02\n" +
 	"\x05Scrub\x12\x19\n" +
 	"\bended_at\x18\x01 \x01(\tR\aendedAt\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\tR\x06result\x12%\n" +
@@ -4514,7 +4559,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xab\a\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x8c\b\n" +
 	"\x12UpdateShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4533,7 +4578,11 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\tread_only\x18\x0e \x01(\bH\x06R\breadOnly\x88\x01\x01\x12\x1f\n" +
 	"\vaccept_data\x18\x0f \x01(\bR\n" +
 	"acceptData\x12.\n" +
-	"\x10desired_replicas\x18\x10 \x01(\x05H\aR\x0fdesiredReplicas\x88\x01\x01\x1a>\n" +
+	"\x10desired_replicas\x18\x10 \x01(\x05H\aR\x0fdesiredReplicas\x88\x01\x01\x12\x1e\n" +
+	"\n" +
+	"durability\x18\x1e \x01(\tR\n" +
+	"durability\x12+\n" +
+	"\x0fwarn_at_percent\x18\x1f \x01(\x05H\bR\rwarnAtPercent\x88\x01\x01\x1a>\n" +
 	"\x10SetMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -4549,7 +4598,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\a_publicB\f\n" +
 	"\n" +
 	"_read_onlyB\x13\n" +
-	"\x11_desired_replicas\"R\n" +
+	"\x11_desired_replicasB\x12\n" +
+	"\x10_warn_at_percent\"R\n" +
 	"\x13UpdateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa3\x01\n" +
