@@ -181,13 +181,13 @@ func (h *libvirtHook) attachDisk(ctx context.Context, d libvirt.Disk, isIncoming
 }
 
 // listHosts returns the ID of this host's attachment of a volume, or "", and the other attachments.
-func (h *libvirtHook) listHosts(ctx context.Context, id string) (own string, others []*pb.Attachment, _ error) {
+func (h *libvirtHook) listHosts(ctx context.Context, id string) (own *pb.Attachment, others []*pb.Attachment, _ error) {
 	resp, err := h.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
 	for _, a := range resp.GetAttachments() {
 		switch {
 		case cairn.RuleState(a.GetState()).Denied():
 		case a.GetHost() == h.hostName:
-			own = a.GetId()
+			own = a
 		default:
 			others = append(others, a)
 		}
@@ -208,7 +208,7 @@ func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libv
 		if err != nil {
 			return err
 		}
-		if own == "" || own != saved {
+		if own == nil || own.GetId() != saved {
 			return preconditionf("%s: does not have the attachment that was recorded when guest %s was saved, so the saved memory may not match the disk; discard that: virsh managedsave-remove %s",
 				shareRef(volume), h.guest.Name, shellQuote(h.guest.Name))
 		}
@@ -272,18 +272,24 @@ func (h *libvirtHook) recordSavedAttachments(ctx context.Context) error {
 	for _, d := range h.guest.Disks {
 		id, err := h.local.SavedAttachment(h.guest.Name, d.ID)
 		if err == nil && id == "" && d.IsExclusive() { // A start can also fail before prepare.
-			err = retryUntilServed(ctx, func() (err error) {
-				if id, _, err = h.listHosts(ctx, d.ID); err != nil {
-					return err
-				}
-				return h.local.RecordSavedAttachment(h.guest.Name, d.ID, id)
-			})
+			err = retryUntilServed(ctx, func() error { return h.recordSavedAttachment(ctx, d.ID) })
 		}
 		if err != nil {
 			return fmt.Errorf("disk %s: its attachment is not recorded, so the saved guest cannot resume: %w", attach.StablePath(d.ID), err)
 		}
 	}
 	return nil
+}
+
+func (h *libvirtHook) recordSavedAttachment(ctx context.Context, volume string) error {
+	own, _, err := h.listHosts(ctx, volume)
+	if err == nil && own.GetIncoming() { // Without its relay, this host would look like a crashed target.
+		_, err = h.AttachVolume(ctx, &pb.AttachVolumeRequest{Volume: volume, Host: h.hostName, TakeOver: own.GetId()})
+	}
+	if err != nil {
+		return err
+	}
+	return h.local.RecordSavedAttachment(h.guest.Name, volume, own.GetId())
 }
 
 func (h *libvirtHook) detachDisk(ctx context.Context, id string) error {
