@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -26,9 +27,11 @@ func TestSMBShareThatSyncsOnFlush(t *testing.T) {
 		s.writeRecords(1)
 		c.runCLI("share", "set", "team", "--durability", "never").expectFailure(t, 2, "want always or flush")
 		c.mustRun(nil, "share", "set", "team", "--durability", "flush")
+		server := s.activeServer()
 		c.waitUntil(time.Minute, "the share is mounted without wsync", func(context.Context) (bool, error) {
-			mounts, err := os.ReadFile("/proc/mounts")
-			return strings.Contains(string(mounts), share.GetId()) && !strings.Contains(string(mounts), "wsync"), err
+			mounts, err := os.ReadFile(fmt.Sprintf("/proc/%d/mounts", server.Pid()))
+			own := regexp.MustCompile(".*" + share.GetId() + ".* xfs .*").FindString(string(mounts))
+			return own != "" && !strings.Contains(own, "wsync"), err
 		})
 		s.writeRecords(1)
 		for _, d := range volumeShareDisruptions() {

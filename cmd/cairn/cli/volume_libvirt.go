@@ -180,7 +180,7 @@ func (h *libvirtHook) attachDisk(ctx context.Context, d libvirt.Disk, isIncoming
 	return err
 }
 
-// listHosts returns the ID of this host's attachment of a volume, or "", and the other attachments.
+// listHosts returns this host's attachment of a volume, or nil, and the other attachments.
 func (h *libvirtHook) listHosts(ctx context.Context, id string) (own *pb.Attachment, others []*pb.Attachment, _ error) {
 	resp, err := h.ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: id})
 	for _, a := range resp.GetAttachments() {
