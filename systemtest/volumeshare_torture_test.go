@@ -32,8 +32,7 @@ func TestTortureMirroredShare(t *testing.T) {
 		c := &smbCluster{newClusterWithConfig(t, local.Config{Executable: program, Base: netip.MustParseAddr(wires.Base), Patience: 8, ExtraConfig: "[smb]\n"})}
 		c.mustSucceed(c.Start(t.Context(), 3))
 		c.mustRun(nil, "address-range", "add", "lan", serviceAddress+"-10.77.0.250"+bridgeBits)
-		// Shares with automatic failover have no durable handles.
-		server := &smbtorture.Server{LacksDurableHandles: true}
+		server := &smbtorture.Server{}
 		server.CreateShare = func(name string) string {
 			var created cairnv1.Share
 			c.mustRun(&created, "share", "create", name, "--size", "300MiB", "--type", cairn.MirroredShareType, "--proto", "smb")

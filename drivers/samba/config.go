@@ -144,7 +144,8 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	server multi channel support = no
 	smb ports = %[2]d
 	# With Samba's default, a second Samba could bind the port and receive half of the clients.
-	socket options = TCP_NODELAY SO_REUSEPORT=0
+	# A client that vanishes loses its locks after 55 s of probes, or of retransmissions, or after both.
+	socket options = TCP_NODELAY SO_REUSEPORT=0 SO_KEEPALIVE TCP_KEEPIDLE=25 TCP_KEEPINTVL=10 TCP_KEEPCNT=3 TCP_USER_TIMEOUT=55000
 	passdb backend = smbpasswd:%[1]s/smbpasswd
 	private dir = %[1]s/private
 	lock directory = %[1]s/lock
@@ -207,11 +208,6 @@ func (c Config) renderSection(dir, name string, s service, isListed bool, domain
 	fmt.Fprintf(&out, "\tshadow:mountpoint = %s\n\tshadow:snapdir = %s\n", s.point, filepath.Join(dir, versionsDir, name))
 	if s.quota.size > 0 {
 		fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
-	}
-	// Disable durable handles on shares that can fail over, because the new server would not
-	// know them.
-	if s.fenced {
-		out.WriteString("\tdurable handles = no\n")
 	}
 	minAsyncRead := 1 // Samba's default
 	if s.closingVersions > 0 {

@@ -48,12 +48,6 @@ type Server struct {
 	Password string
 	// CreateShare returns the URL of a new share.
 	CreateShare func(name string) string
-	// LacksDurableHandles omits the suites and tests that need them.
-	LacksDurableHandles bool
-}
-
-func (s *Server) omits(name string) bool {
-	return s.LacksDurableHandles && strings.Contains(name, "durable")
 }
 
 // Compare runs smbtorture against the server and against a Samba with a minimal configuration,
@@ -67,7 +61,7 @@ func Compare(t *testing.T, server *Server, port uint16) {
 	must(t, err)
 	locations := make(map[string]string)
 	for _, suite := range suites {
-		if selected.MatchString(suite) && !server.omits(suite) {
+		if selected.MatchString(suite) {
 			locations[suite] = server.CreateShare(suite)
 		}
 	}
@@ -92,7 +86,7 @@ func Compare(t *testing.T, server *Server, port uint16) {
 	passed := 0
 	for i, test := range slices.Sorted(maps.Keys(theirs)) {
 		switch {
-		case theirs[test] != success, test == racyTest, server.omits(test):
+		case theirs[test] != success, test == racyTest:
 		case ours[test] == success:
 			passed++
 		default:
