@@ -138,6 +138,8 @@ type ExportSpec struct {
 	Address netip.Prefix `json:",omitzero"`
 	// Squash specifies which users an NFS server maps to the anonymous user.
 	Squash cairn.Squash `json:",omitzero"`
+	// SMB has the options of an SMB share. It is zero for snapshots.
+	SMB cairn.SMBOptions `json:",omitzero"`
 	// Rate limits the clients' I/O per second. It applies only to protocols that support rate
 	// limits (Traits.Paced).
 	Rate cairn.Rate `json:",omitzero"`

@@ -88,7 +88,7 @@ func (c *UpdateShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	putRow(tx, tx.shares, &row)
-	if row.Protocol.Traits().Squashes && !maps.Equal(row.Metadata, old.Metadata) || row.DefersSyncs != old.DefersSyncs {
+	if (row.Protocol.Traits().Squashes || row.Protocol == cairn.ProtocolSMB) && !maps.Equal(row.Metadata, old.Metadata) || row.DefersSyncs != old.DefersSyncs {
 		tx.notifyReplicaReconcilers(row.ID)
 	}
 	if c.DesiredReplicas != nil {

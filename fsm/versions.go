@@ -106,6 +106,7 @@ const (
 	ShareSettingsVersion = 11 // a share has a durability, and a level of usage that is reported
 	largeGroupsVersion   = 11 // a small file system on a volume is laid out for MinFormattedSize
 
+	OpenFilesVersion      = 11 // nodes list and close the open files of SMB shares
 	DataSectorSizeVersion = 11 // a restore or an import can choose the sector size of its volume
 	failingStandbyVersion = 11 // a share enters the recycle bin although a standby has a fault
 	jointAdmissionVersion = 11 // a new snapshot waits for all mirrors that one command admits

@@ -52,6 +52,8 @@ func commandCases() []commandCase {
 		{role: projectMember, line: "share extend docs +16MiB"},
 		{role: projectMember, line: "share shrink docs 16MiB"},
 		{role: projectMember, line: "share set docs owner=ann"},
+		{role: projectMember, line: "share open-files docs", code: exitPrecondition},
+		{role: projectMember, line: "share close-files docs --path /plan --yes", code: exitPrecondition},
 		{role: projectMember, line: "share scrub docs", code: exitPrecondition}, // It is not synchronous.
 		{role: projectMember, line: "share create old --size 16MiB"},
 		{role: projectMember, line: "share rename old spare"},

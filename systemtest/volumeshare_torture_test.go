@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -36,6 +37,9 @@ func TestTortureMirroredShare(t *testing.T) {
 		server.CreateShare = func(name string) string {
 			var created cairnv1.Share
 			c.mustRun(&created, "share", "create", name, "--size", "300MiB", "--type", cairn.MirroredShareType, "--proto", "smb")
+			if strings.Contains(name, smbtorture.AppleSuite) {
+				c.mustRun(nil, "share", "set", name, cairn.KeyLargeForks+"=true")
+			}
 			server.Password = cmp.Or(server.Password, c.grantUserAccess(name, "default", smbtorture.User, "rw").GetPassword())
 			share := &replicatedShare{c.cluster, name, ""}
 			share.awaitReplicasInSync(3)

@@ -54,6 +54,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Fenced:      w.Fenced,
 				Address:     w.Address,
 				Squash:      w.Squash,
+				SMB:         w.SMB,
 				Rate:        w.Rate,
 				Primary:     w.primary,
 				IsNew:       isNew(w.Share, row),
@@ -107,7 +108,7 @@ func isSameExport(a, b drivers.ExportSpec) bool {
 	return a.ID == b.ID && a.Share == b.Share && a.Name == b.Name && a.Root == b.Root && a.Staging == b.Staging && a.Epoch == b.Epoch &&
 		a.ReadOnly == b.ReadOnly && a.Standby == b.Standby && a.Version == b.Version && a.Size == b.Size && a.EnforceSize == b.EnforceSize && a.Fenced == b.Fenced && a.Address == b.Address && a.Squash == b.Squash && a.Rate == b.Rate &&
 		a.MultiAttach == b.MultiAttach && a.SectorSize == b.SectorSize && a.Server == b.Server && a.Primary == b.Primary &&
-		a.RolledBackAt == b.RolledBackAt && a.DefersSyncs == b.DefersSyncs && slices.EqualFunc(a.Rules, b.Rules, isSameRule)
+		a.SMB == b.SMB && a.RolledBackAt == b.RolledBackAt && a.DefersSyncs == b.DefersSyncs && slices.EqualFunc(a.Rules, b.Rules, isSameRule)
 }
 
 func isSameRule(a, b cairn.AccessRule) bool {

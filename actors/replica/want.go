@@ -23,6 +23,7 @@ type Want struct {
 	// Address is the share's service IP address. It is the zero Prefix if the share has none.
 	Address   netip.Prefix
 	Squash    cairn.Squash       // User ID mapping of an NFS share.
+	SMB       cairn.SMBOptions   // Options of an SMB share.
 	Rules     []cairn.AccessRule // Access rules of the share, sorted by ID.
 	Snapshots []WantSnapshot     // Snapshots of the replica, sorted by ID.
 	// Unproven is the set of access rules that no exporter has accepted yet, because they are new
@@ -114,6 +115,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 	if w.Share.Protocol.Traits().Squashes {
 		w.Squash = squashFromMetadata(w.Share.Protocol, w.Share.Metadata)
 	}
+	w.SMB, _ = cairn.ParseSMBOptions(w.Share.Protocol, w.Share.Metadata) // Invalid keys predate the options.
 	w.Rules = w.collectRules(v, "")
 	w.Snapshots = w.collectSnapshots(v, versions)
 	if w.Share.IsOnVolume {

@@ -141,6 +141,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	if _, err := cairn.ParseSquash(share.Protocol, share.Metadata); err != nil {
 		return nil, err
 	}
+	if err := v.CheckSMBOptions(share.Protocol, share.Metadata); err != nil {
+		return nil, err
+	}
 	c.fenced = kind.NeedsNetworkFence(share.Protocol) || c.Address != ""
 	if c.Address != "" && !kind.OffersServiceAddress(share.Protocol) {
 		return nil, fmt.Errorf("service address %.60q: needs a type with failover=auto, and nfs, iscsi or synchronous replication: %w", c.Address, cairn.ErrNotSupported)

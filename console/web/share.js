@@ -11,6 +11,7 @@ import { loginOf, renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
+import { openFilesLink } from './openfiles.js';
 import {
   usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
   shareStatus, shareTarget,
@@ -56,7 +57,7 @@ export function draw(main, answers, events, session, at) {
     noun === 'volume'
       ? h('section', {}, renderHeading('Attachments', shareButton(actions.attach, { protocol: share.protocol }), projectCommand('volume', 'attachments', share.name)),
         renderAttachments(share.attachments ?? [], shareButton), h('p', { class: 'small' }, 'To attach it as a block device, run this on the host: ', projectCommand('volume', 'attach', share.name, '--here')))
-      : h('section', {}, renderHeading('How to connect'), renderConnection(share, access.value?.rules ?? [])),
+      : h('section', {}, renderHeading('How to connect', openFilesLink(session, share)), renderConnection(share, access.value?.rules ?? [])),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow, { protocol: share.protocol, locations: share.locations }), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton, one => snapshotLink(session, share, one))),
     h('section', {}, renderHeading('Schedules', !schedules.rows.size && shareButton(scheduleActions.snapshots), !plan && shareButton(scheduleActions.backups), projectCommand('schedule', 'list', short)),

@@ -85,12 +85,14 @@ type settings struct {
 	quota  quota
 	// isSingleProject is set in a share server, whose clients all belong to the share's project.
 	isSingleProject bool
+	modules         modules
+	hasTimeMachine  bool
 }
 
 // allowsLiveUpdate reports whether connected clients may stay connected when these settings change
 // to the next ones, provided that they keep their access.
 func (t settings) allowsLiveUpdate(next settings) bool {
-	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && next.access.hasSameKind(t.access)
+	return t.bindMount == next.bindMount && t.epoch == next.epoch && t.fenced == next.fenced && t.modules == next.modules && next.access.hasSameKind(t.access)
 }
 
 // service is a share in smb.conf.
@@ -105,7 +107,7 @@ type service struct {
 	// unchangedUsers stay, and Samba can find those of deniedUsers by itself.
 	isRevoking                  bool
 	unchangedUsers, deniedUsers []string
-	closingVersions             int // see countClosingVersions
+	closers                     int // see countClosers
 }
 
 // bindMount is the mount through which smbd reaches a share's files: the share's root directory is
@@ -137,7 +139,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	var out bytes.Buffer
 	fmt.Fprintf(&out, `# Written by Cairn for the Samba that it runs, anew with each change. Use "cairn access allow" and "deny".
 [global]
-%[6]s	disable netbios = yes
+%[5]s	disable netbios = yes
 	# Only service addresses have such a file.
 	config file = %[1]s/smb.conf.%%i
 	# With multichannel, a client's first process would also serve its connections to other addresses.
@@ -162,11 +164,13 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	access based share enum = yes
 	kernel share modes = no
 	posix locking = no
-	vfs objects = %[5]s
+	# A Mac negotiates Apple's extensions with its first share, so every share has them.
+	vfs objects = fruit streams_xattr
+	fruit:copyfile = yes
 	acl_xattr:ignore system acls = yes
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
-`, dir, c.Port, guestUser, mapToGuest, strings.Join(vfsModules, " "), role)
+`, dir, c.Port, guestUser, mapToGuest, role)
 	out.Write(c.renderServices(dir, services, aliases, domain, ""))
 	return out.Bytes()
 }
@@ -209,11 +213,12 @@ func (c Config) renderSection(dir, name string, s service, isListed bool, domain
 	if s.quota.size > 0 {
 		fmt.Fprintf(&out, "\tdfree command = %s\n", filepath.Join(dir, spaceMount, name))
 	}
-	minAsyncRead := 1 // Samba's default
-	if s.closingVersions > 0 {
-		minAsyncRead = 0 // never
+	out.WriteString(s.renderOptions())
+	minAsyncSize := 1 // Samba's default
+	if s.closers > 0 {
+		minAsyncSize = 0 // never
 	}
-	fmt.Fprintf(&out, "\taio read size = %d\n", minAsyncRead)
+	fmt.Fprintf(&out, "\taio read size = %d\n\taio write size = %[1]d\n", minAsyncSize)
 	// The domain's administrator chooses the names of its users, so they never reach a shell.
 	client := "%u"
 	if len(s.access.domainNames()) > 0 {

@@ -119,6 +119,11 @@ func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec
 				endWait()
 			}
 		})
+		if s.modules.hasForkFiles {
+			err = errors.Join(err, copyForks(ctx, s.root, func() {
+				e.warn(spec.ID, errors.New("existing resource forks are still being converted; until then, Macs miss some of them"))
+			}))
+		}
 		if ctx.Err() != nil {
 			endWait()
 			return

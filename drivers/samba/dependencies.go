@@ -17,9 +17,9 @@ import (
 // machine. Samba's own tests use it too.
 const nssWrapper = "libnss_wrapper.so"
 
-// vfsModules are the Samba modules that shares need: previous versions, alternate data streams and
-// Windows ACLs.
-var vfsModules = []string{"shadow_copy2", "streams_xattr", "acl_xattr"}
+// vfsModules are the Samba modules that shares need: previous versions, Apple's extensions,
+// alternate data streams, the recycle bin and Windows ACLs.
+var vfsModules = []string{"shadow_copy2", "fruit", "streams_xattr", "recycle", "acl_xattr"}
 
 // CheckInstalled returns an error that names a missing library or module that smbd needs.
 func (c Config) CheckInstalled(ctx context.Context) error { return checkDependencies(ctx, c.Binary) }

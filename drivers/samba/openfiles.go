@@ -38,8 +38,8 @@ func (e *Exporter) unmountVersion(ctx context.Context, point string) error {
 func (e *Exporter) closeFilesAndUnmount(ctx context.Context, point string) (err error) {
 	// smbd aborts if it closes a file during an asynchronous read. The first pause lets those finish.
 	share := filepath.Base(filepath.Dir(point))
-	defer func() { err = errors.Join(err, e.countClosingVersions(share, -1)) }()
-	if err := e.countClosingVersions(share, 1); err != nil {
+	defer func() { err = errors.Join(err, e.countClosers(share, -1)) }()
+	if err := e.countClosers(share, 1); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, termGracePeriod+closeTimeout)
@@ -54,15 +54,16 @@ func (e *Exporter) closeFilesAndUnmount(ctx context.Context, point string) (err 
 	}
 }
 
-// countClosingVersions changes the number of the share's versions whose files are being closed.
-func (e *Exporter) countClosingVersions(share string, change int) error {
+// countClosers changes the number of calls that are closing files of the share. Its reads and
+// writes are synchronous while there is one.
+func (e *Exporter) countClosers(share string, change int) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	s, isServed := e.services[share]
 	if !isServed {
 		return nil
 	}
-	s.closingVersions = max(0, s.closingVersions+change) // The service may have been replaced.
+	s.closers = max(0, s.closers+change) // The service may have been replaced.
 	e.services[share] = s
 	return e.writeConfigAndReload()
 }
@@ -125,28 +126,53 @@ func (s *server) listOpenFiles(dir string) (map[int][]string, error) {
 // lockStatus is the output of smbstatus. It merges the handles of all versions of a file, and
 // reports the ID of any one version.
 type lockStatus struct {
-	Version string
-	Files   map[string]struct {
-		Filename string
-		FileID   struct{ Inode int64 }
-		Opens    map[string]struct {
-			Server struct {
-				PID int `json:"pid,string"`
-			} `json:"server_id"`
-			Handle uint64 `json:"share_file_id,string"`
+	Version  string
+	Sessions map[string]struct {
+		Server   serverID `json:"server_id"`
+		UID      int64
+		Username string
+		Machine  string `json:"remote_machine"`
+	}
+	Files map[string]struct {
+		ServicePath string `json:"service_path"`
+		Filename    string
+		FileID      struct{ Inode int64 }
+		Opens       map[string]struct {
+			Server   serverID `json:"server_id"`
+			Handle   uint64   `json:"share_file_id,string"`
+			UID      int64
+			OpenedAt string `json:"opened_at"`
+			Access   struct {
+				Write  bool `json:"WRITE_DATA"`
+				Append bool `json:"APPEND_DATA"`
+			} `json:"access_mask"`
 		}
 	} `json:"open_files"`
 }
 
+type serverID struct {
+	PID int `json:"pid,string"`
+}
+
+func (s *server) readStatus(ctx context.Context) (status lockStatus, _ error) {
+	s.mu.Lock()
+	env := s.environment(s.domain) // smbstatus looks up the names of users.
+	s.mu.Unlock()
+	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "smbstatus", Args: []string{"--configfile=" + filepath.Join(s.dir, configFile), "--json"}, Env: env})
+	if err != nil {
+		return status, err
+	}
+	if err := json.Unmarshal(result.Stdout, &status); err != nil {
+		return status, fmt.Errorf("smbstatus: %w", err)
+	}
+	return status, nil
+}
+
 // closeFilesUnder makes smbd close its clients' files and directories under dir.
 func (s *server) closeFilesUnder(ctx context.Context, dir string) error {
-	result, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "smbstatus", Args: []string{"--configfile=" + filepath.Join(s.dir, configFile), "--locks", "--json"}})
+	status, err := s.readStatus(ctx)
 	if err != nil {
 		return err
-	}
-	var status lockStatus
-	if err := json.Unmarshal(result.Stdout, &status); err != nil {
-		return fmt.Errorf("smbstatus: %w", err)
 	}
 	processes, err := s.listOpenFiles(dir)
 	if err != nil {
@@ -177,20 +203,25 @@ func (l lockStatus) buildCloseMessages(pid int, name string, device, inode uint6
 			continue
 		}
 		for _, open := range file.Opens {
-			if open.Server.PID != pid {
-				continue
-			}
-			var id []byte
-			for _, field := range []uint64{device, inode, 0, open.Handle} {
-				id = binary.LittleEndian.AppendUint64(id, field)
-			}
-			// Samba 4.17 reads a share mode entry (message_to_share_mode_entry). 4.22 ignores that
-			// because of its size, and reads an oplock_break_message.
-			messages = append(messages, message{msgCloseFile, string(slices.Concat(make([]byte, 34), id, make([]byte, 10)))})
-			if !strings.HasPrefix(l.Version, "4.17.") {
-				messages = append(messages, message{msgCloseFile, string(append(id, 0))})
+			if open.Server.PID == pid {
+				messages = append(messages, l.encodeClose(device, inode, open.Handle)...)
 			}
 		}
+	}
+	return messages
+}
+
+// encodeClose returns the messages that close one handle.
+func (l lockStatus) encodeClose(device, inode, handle uint64) []message {
+	var id []byte
+	for _, field := range []uint64{device, inode, 0, handle} {
+		id = binary.LittleEndian.AppendUint64(id, field)
+	}
+	// Samba 4.17 reads a share mode entry (message_to_share_mode_entry). 4.22 ignores that because
+	// of its size, and reads an oplock_break_message.
+	messages := []message{{msgCloseFile, string(slices.Concat(make([]byte, 34), id, make([]byte, 10)))}}
+	if !strings.HasPrefix(l.Version, "4.17.") {
+		messages = append(messages, message{msgCloseFile, string(append(id, 0))})
 	}
 	return messages
 }

@@ -160,6 +160,11 @@ func (c *converter) Visit(n *tree.Node) (into bool, _ error) {
 	if !tree.IsDir(&n.Stat) && !tree.IsFile(&n.Stat) || n.Name == ".zfs" && n.Path() == n.Name {
 		return false, nil
 	}
+	if n.Name == binName { // Its permissions are not the converter's.
+		if isBin, err := isRecycleBin(n.Dir, n.Name); isBin || err != nil {
+			return false, err
+		}
+	}
 	fd, err := unix.Openat2(n.Dir.FD(), n.Name, &unix.OpenHow{
 		Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV,
 	})

@@ -48,6 +48,7 @@ type Exporter struct {
 
 	calls       calls.Calls // serializes the operations on each smb.conf share
 	conversions conversions
+	recycling   conversions // the jobs that maintain recycle bins
 	exportState
 }
 
@@ -96,6 +97,7 @@ func New(config Config) (*Exporter, error) {
 	e := &Exporter{
 		config: config, server: &server{binary: config.Binary, dir: dir, port: config.Port, cluster: config.Cluster, logger: config.Logger},
 		conversions: conversions{jobs: make(map[drivers.ExportID]*conversion)},
+		recycling:   conversions{jobs: make(map[drivers.ExportID]*conversion)},
 		exportState: exportState{
 			record: record.New(), settings: make(map[drivers.ExportID]settings), accounts: make(map[string]Account), services: make(map[string]service),
 			draining: make(map[string]section), mounts: make(map[string]bindMount), versions: make(map[string]version),
@@ -166,7 +168,7 @@ func (e *Exporter) Close() error {
 	e.mu.Lock()
 	exports := slices.Collect(maps.Keys(e.settings))
 	e.mu.Unlock()
-	if err := errors.Join(e.conversions.stop(ctx, exports...), removeRunDir(ctx, e.server.dir)); err != nil {
+	if err := errors.Join(e.stopJobs(ctx, exports...), removeRunDir(ctx, e.server.dir)); err != nil {
 		// The next exporter retries the removal of the runtime directory.
 		return fmt.Errorf("samba: %w", err)
 	}
@@ -222,9 +224,16 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 	}
 	var mount bindMount
 	var limit quota
+	var loaded modules
 	err = calls.RunWithContext(ctx, func() (err error) {
 		if mount, err = e.prepareShareRoot(spec); err == nil {
 			limit, err = detectQuota(spec)
+		}
+		if err == nil {
+			loaded, err = selectModules(spec)
+		}
+		if err == nil && loaded.hasRecycleBin && !mount.readOnly {
+			_ = prepareRecycleBin(spec.Root, admitted) // A full share is served. The job retries and reports.
 		}
 		return err
 	})
@@ -238,7 +247,7 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 		if err := e.record.Put(spec); err != nil {
 			return err
 		}
-		e.settings[spec.ID] = settings{mount, spec.Epoch, spec.Fenced, admitted, limit, spec.Server != ""}
+		e.settings[spec.ID] = settings{mount, spec.Epoch, spec.Fenced, admitted, limit, spec.Server != "", loaded, spec.SMB.HasTimeMachine}
 		for _, account := range admitted.accounts() {
 			e.accounts[account.Name] = account
 		}
@@ -248,6 +257,9 @@ func (e *Exporter) applyExport(ctx context.Context, spec drivers.ExportSpec) err
 		return err
 	}
 	isStarted := e.startDaemon()
+	if err := e.updateRecycling(ctx, record.Name(spec), spec); err != nil {
+		return err
+	}
 	if err := e.updateConversion(ctx, record.Name(spec), spec); err != nil {
 		return err
 	}
@@ -313,7 +325,7 @@ func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 		return nil
 	}
 	err := e.updateExports(ctx, entry.Spec, func() error { e.record.Withdraw(id); return nil })
-	if err := cmp.Or(err, e.stopConversion(ctx, id)); err != nil {
+	if err := cmp.Or(err, e.stopConversion(ctx, id), e.recycling.stop(ctx, id)); err != nil {
 		return fmt.Errorf("unexport %s: %w", id, err)
 	}
 	e.mu.Lock()

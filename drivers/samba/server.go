@@ -69,15 +69,11 @@ func (s *server) runProcess(ctx context.Context) error {
 	if err := s.resetStateDirs(ctx, domain); err != nil {
 		return s.recordExit(err)
 	}
-	env := []string{"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group")}
-	if domain != nil {
-		env = append(env, domain.environment(s.dir)...)
-	}
 	log := &tool.Lines{Each: s.handleLogLine}
 	process, err := tool.Start(tool.Spec{
 		Name: s.binary,
 		Args: []string{"--foreground", "--no-process-group", "--debug-stdout", "--configfile=" + filepath.Join(s.dir, configFile)},
-		Env:  env, Stdout: log, Stderr: log, OwnGroup: true,
+		Env:  s.environment(domain), Stdout: log, Stderr: log, OwnGroup: true,
 	})
 	if err != nil {
 		return s.recordExit(err)
@@ -102,6 +98,15 @@ func (s *server) runProcess(ctx context.Context) error {
 		s.updateState(func() { s.group = 0 })
 	}
 	return err
+}
+
+// environment returns the variables with which Samba's programs find the share users.
+func (s *server) environment(domain *Domain) []string {
+	env := []string{"LD_PRELOAD=" + nssWrapper, "NSS_WRAPPER_PASSWD=" + filepath.Join(s.dir, "passwd"), "NSS_WRAPPER_GROUP=" + filepath.Join(s.dir, "group")}
+	if domain != nil {
+		env = append(env, domain.environment(s.dir)...)
+	}
+	return env
 }
 
 // resetStateDirs clears smbd's databases. Its old locks and open files are stale, because another

@@ -8,6 +8,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/cluster/pools"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/history"
 	"github.com/cairn-storage/cairn/internal/iostat"
 	"github.com/cairn-storage/cairn/rpc/errs"
@@ -27,6 +28,8 @@ type Storage struct {
 	IO      *iostat.Meter
 	// Manager, if set, supplies the pools instead of Pools, and can add and remove them.
 	Manager PoolManager
+	// OpenFiles queries the Samba of a share server, or the node's own if the ID is empty.
+	OpenFiles func(context.Context, cairn.ShareServerID, drivers.OpenFilesQuery) ([]drivers.OpenFile, error)
 
 	active activeShares
 }
@@ -51,6 +54,8 @@ func (s *Storage) ClusterWideStorage(peers Dialer, self cairn.NodeID) server.Sto
 		ReadUsage:    newLocalOrRemoteCall(peers, self, s.ReadUsage, peerv1.StorageServiceClient.ReadUsage),
 		ReadHistory:  newLocalOrRemoteCall(peers, self, s.ReadHistory, peerv1.StorageServiceClient.ReadHistory),
 		ReadActivity: newLocalOrRemoteCall(peers, self, s.ReadActivity, peerv1.StorageServiceClient.ReadActivity),
+
+		QueryOpenFiles: newLocalOrRemoteCall(peers, self, s.queryOpenFiles, peerv1.StorageServiceClient.QueryOpenFiles),
 	}
 }
 

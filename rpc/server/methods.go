@@ -76,6 +76,8 @@ var methods = map[string]methodPolicy{
 	pb.ShareService_RetypeShare_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareService_OfferShare_FullMethodName:        {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareService_AcceptShare_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
+	pb.ShareService_ListOpenFiles_FullMethodName:     {cairn.UserMember, scopeProject, localRead},
+	pb.ShareService_CloseOpenFiles_FullMethodName:    {cairn.UserMember, scopeProject, localChange},
 	pb.ShareService_CutOverShare_FullMethodName:      {cairn.UserOperator, scopeProject, leaderChange},
 
 	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},

@@ -228,6 +228,8 @@ type Storage struct {
 	ReadHistory func(context.Context, cairn.NodeID, *peerv1.ReadHistoryRequest) (*peerv1.ReadHistoryResponse, error)
 	// ReadActivity queries a node for the current I/O and usage of its shares.
 	ReadActivity func(context.Context, cairn.NodeID, *peerv1.ReadActivityRequest) (*peerv1.ReadActivityResponse, error)
+	// QueryOpenFiles lists or closes the open files of a share on a node.
+	QueryOpenFiles func(context.Context, cairn.NodeID, *peerv1.QueryOpenFilesRequest) (*peerv1.QueryOpenFilesResponse, error)
 	// Files reads the files of snapshots.
 	Files SnapshotFiles
 	// Backups manages the backups in repositories outside the cluster.

@@ -219,8 +219,9 @@ func (s *shareService) UpdateShare(ctx context.Context, req *pb.UpdateShareReque
 			notes = desiredReplicaNotes(v, found, int(req.GetDesiredReplicas()))
 		}
 		notes = append(notes, durabilityNotes(found, cairn.Durability(req.GetDurability()))...)
+		notes = append(notes, smbOptionNotes(found, applyMetadataUpdate(found.Metadata, req))...)
 		_, err = cairn.ParseSquash(found.Protocol, applyMetadataUpdate(found.Metadata, req))
-		return command(found.ID), err
+		return command(found.ID), cmp.Or(err, v.CheckSMBOptions(found.Protocol, req.GetSetMetadata()))
 	}
 	// Skip the linearizable read only if the request names the share by ID and the caller sees all
 	// projects. In stale state, a name may refer to another share, and a share may be in another

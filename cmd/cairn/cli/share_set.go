@@ -30,7 +30,12 @@ of the copy, and its clients must then mount it again. The command says so first
 
 --durability flush makes small files much faster on an SMB share with such a type. What a client flushes is still safe on all
 replicas at once, but other changes only within a second. If the share's node crashes or loses power, files that were
-saved in that second can be old, missing, empty or incomplete. Planned moves and stops lose nothing.`
+saved in that second can be old, missing, empty or incomplete. Planned moves and stops lose nothing.
+
+These keys are options of an SMB share:
+  smb:recycle_days=DAYS   retain deleted files in the folder #deleted for this long
+  smb:time_machine=true   let Macs use the share as a backup disk
+  smb:large_forks=true    allow resource forks above 64 KiB; this cannot be undone`
 	}
 	var cmd *cobra.Command
 	cmd = n.newCommand(a, commandSpec{

@@ -32,6 +32,7 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/webdav"
 	"github.com/cairn-storage/cairn/gateway"
 	"github.com/cairn-storage/cairn/internal/assembly"
@@ -67,8 +68,9 @@ type Node struct {
 	traces       *tracing.Tracer
 	loops        loops.Tracker
 	shareServers *shareserver.Actor
-	sandboxes    *sandbox.Host          // runs share servers; nil if they are disabled
-	domain       *nodedomain.Membership // of the node's own Samba; nil without [smb.domain]
+	sandboxes    *sandbox.Host                  // runs share servers; nil if they are disabled
+	domain       *nodedomain.Membership         // of the node's own Samba; nil without [smb.domain]
+	samba        atomic.Pointer[samba.Exporter] // the node's own; nil until SMB is enabled
 	mounter      *volumefs.Mounter
 	connections  *connections.Tracker
 	neighbors    rawnet.Neighbors
@@ -205,7 +207,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	n.meter = newUsageMeter(n.member, &n.loops, n.logger)
 	n.meter.Used = n.mounter.Used
 	n.io = n.newIOMeter(files, n.logger)
-	disks := &peer.Storage{Manager: &n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io}
+	disks := &peer.Storage{Manager: &n.pools, Viewer: n.member, Meter: n.meter, History: &n.history, Self: self, IO: n.io, OpenFiles: n.openFiles}
 	storage := disks.ClusterWideStorage(n.member, self)
 	rate, _ := n.config.Replication.rateLimit() // Validated when the configuration was read.
 	n.core.Assemble(assembly.Parts{

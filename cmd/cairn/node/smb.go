@@ -67,6 +67,7 @@ func (n *Node) openSMB(ctx context.Context, config Config) (*protocolServer, err
 	if err != nil {
 		return nil, errors.Join(err, exporter.Close())
 	}
+	n.samba.Store(exporter)
 	return &protocolServer{protocol: cairn.ProtocolSMB, exporter: gate, gate: gate, start: start}, nil
 }
 

@@ -125,6 +125,7 @@ func (c *child) methods() map[string]handler {
 		"exports":   handle(c.exports),
 		"fence":     handle(c.fence),
 		"usage":     handle(c.setUsage),
+		"openfiles": handle(c.openFiles),
 		"warnings":  handle(c.listWarnings),
 		"member":    handle(c.startMember),
 		"configure": handle(c.configure),

@@ -26,7 +26,12 @@ import (
 var suites = []string{
 	"acls", "compound", "connect", "create", "credits", "delete-on-close-perms", "dir", "durable-open", "durable-v2-open", "ea", "getinfo", "ioctl", "lease",
 	"lock", "maximum_allowed", "mkdir", "notify", "openattr", "oplock", "read", "rename", "rw", "session", "setinfo", "sharemode", "streams", "tcon", "timestamps", "winattr",
+	AppleSuite,
 }
+
+// AppleSuite tests Apple's extensions. The shares with this word in their names need large resource
+// forks.
+const AppleSuite = "fruit"
 
 // racyTest counts the notifications in one response, which depends on timing. It also fails at
 // random on a plain Samba.
@@ -92,7 +97,8 @@ func Compare(t *testing.T, server *Server, port uint16) {
 		default:
 			// A test may have failed or timed out under load. The retry needs a new share, because
 			// an interrupted test leaves files that make it fail the next time.
-			retried := runSMBTorture(t, server.CreateShare(fmt.Sprint("retry-", i)), test, server.Password)
+			suite, _, _ := strings.Cut(test, ".")
+			retried := runSMBTorture(t, server.CreateShare(fmt.Sprint(suite, "-retry-", i)), test, server.Password)
 			if result := retried[test]; result != success {
 				t.Errorf("%s: %q, then %q; passes on a Samba without Cairn", test, ours[test], result)
 			}
@@ -124,9 +130,14 @@ func runSMBTorture(t *testing.T, location, what, password string) map[string]str
 		t.Error(err)
 		return nil
 	}
+	suite, _, _ := strings.Cut(what, ".")
+	family := "smb2."
+	if suite == AppleSuite {
+		family = "vfs."
+	}
 	var out strings.Builder
 	process, err := tool.Start(tool.Spec{
-		Name: "smbtorture", Args: []string{"//" + u.Hostname() + u.Path, "-p", cmp.Or(u.Port(), "445"), "-U", User + "%" + password, "smb2." + what},
+		Name: "smbtorture", Args: []string{"//" + u.Hostname() + u.Path, "-p", cmp.Or(u.Port(), "445"), "-U", User + "%" + password, family + what},
 		Dir: t.TempDir(), Stdout: &out, Stderr: &out,
 	})
 	if err != nil {
@@ -136,12 +147,11 @@ func runSMBTorture(t *testing.T, location, what, password string) map[string]str
 	// The output has the results, and lacks those of the tests that a timeout has prevented.
 	defer context.AfterFunc(ctx, func() { _ = process.Kill() })()
 	<-process.Done()
-	suite, _, _ := strings.Cut(what, ".")
 	results := make(map[string]string)
 	for line := range strings.Lines(out.String()) {
 		for _, result := range []string{success, "failure", "error", "skip"} {
 			if test, ok := strings.CutPrefix(line, result+": "); ok {
-				test, _, _ = strings.Cut(strings.TrimSpace(test), " ")
+				test, _, _ = strings.Cut(strings.TrimSpace(test), " [")
 				results[suite+"."+test] = result
 			}
 		}
@@ -160,6 +170,7 @@ func startBaselineSamba(t *testing.T, users string, port uint16) (location func(
 	var text strings.Builder
 	fmt.Fprintf(&text, "[global]\nserver role = standalone server\ndisable netbios = yes\nsmb ports = %d\npassdb backend = smbpasswd:%s/smbpasswd\n", port, users)
 	text.WriteString("server multi channel support = no\n") // Cairn does not offer it.
+	text.WriteString("fruit:copyfile = yes\n")              // Half of AppleSuite requires it.
 	for _, key := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
 		fmt.Fprintf(&text, "%s = %s\n", key, dir)
 	}
@@ -167,6 +178,9 @@ func startBaselineSamba(t *testing.T, users string, port uint16) (location func(
 		path := filepath.Join(dir, "share-"+suite)
 		must(t, errors.Join(os.Mkdir(path, 0o777), os.Chmod(path, 0o777)))
 		fmt.Fprintf(&text, "[%s]\npath = %s\nread only = no\nvalid users = %s\n", suite, path, User)
+		if suite == AppleSuite {
+			text.WriteString("vfs objects = fruit streams_xattr\nfruit:metadata = stream\n")
+		}
 	}
 	must(t, errors.Join(os.Chmod(dir, 0o755), os.WriteFile(filepath.Join(dir, "smb.conf"), []byte(text.String()), 0o600)))
 	smbd, err := tool.Start(tool.Spec{

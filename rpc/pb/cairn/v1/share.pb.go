@@ -2714,6 +2714,353 @@ func (x *UpdateShareResponse) GetNotes() []string {
 	return nil
 }
 
+// OpenFile is one handle of a client for a file or directory.
+type OpenFile struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Path from the share's root, such as /finance/budget.xlsx. A stream's name follows a colon.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Login of the user; "nobody" for a guest.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// IP address of the client.
+	Client string `protobuf:"bytes,3,opt,name=client,proto3" json:"client,omitempty"`
+	// Whether the handle permits writing.
+	Writable bool `protobuf:"varint,4,opt,name=writable,proto3" json:"writable,omitempty"`
+	// When the file was opened.
+	OpenedAt      string `protobuf:"bytes,5,opt,name=opened_at,json=openedAt,proto3" json:"opened_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenFile) Reset() {
+	*x = OpenFile{}
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenFile) ProtoMessage() {}
+
+func (x *OpenFile) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenFile.ProtoReflect.Descriptor instead.
+func (*OpenFile) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *OpenFile) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *OpenFile) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *OpenFile) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *OpenFile) GetWritable() bool {
+	if x != nil {
+		return x.Writable
+	}
+	return false
+}
+
+func (x *OpenFile) GetOpenedAt() string {
+	if x != nil {
+		return x.OpenedAt
+	}
+	return ""
+}
+
+// ListOpenFilesRequest selects open files of an SMB share.
+type ListOpenFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID or name of the share.
+	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// Only this file, or this directory and everything below it. Case is ignored.
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// Only the files of this login.
+	User          string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOpenFilesRequest) Reset() {
+	*x = ListOpenFilesRequest{}
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOpenFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOpenFilesRequest) ProtoMessage() {}
+
+func (x *ListOpenFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOpenFilesRequest.ProtoReflect.Descriptor instead.
+func (*ListOpenFilesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *ListOpenFilesRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *ListOpenFilesRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ListOpenFilesRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *ListOpenFilesRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// ListOpenFilesResponse holds the selected files.
+type ListOpenFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first files in order of path, up to 1 MiB.
+	Files []*OpenFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// How many were selected.
+	Total         int32 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListOpenFilesResponse) Reset() {
+	*x = ListOpenFilesResponse{}
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListOpenFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListOpenFilesResponse) ProtoMessage() {}
+
+func (x *ListOpenFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListOpenFilesResponse.ProtoReflect.Descriptor instead.
+func (*ListOpenFilesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+}
+
+func (x *ListOpenFilesResponse) GetFiles() []*OpenFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *ListOpenFilesResponse) GetTotal() int32 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+// CloseOpenFilesRequest selects open files of an SMB share. It needs a path, a user or both.
+type CloseOpenFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Dry-run flag. The token is ignored: a repeated request closes what is open then.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID or name of the share.
+	Share string `protobuf:"bytes,2,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
+	// Only this file, or this directory and everything below it. Case is ignored.
+	Path string `protobuf:"bytes,4,opt,name=path,proto3" json:"path,omitempty"`
+	// Only the files of this login.
+	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloseOpenFilesRequest) Reset() {
+	*x = CloseOpenFilesRequest{}
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloseOpenFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloseOpenFilesRequest) ProtoMessage() {}
+
+func (x *CloseOpenFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloseOpenFilesRequest.ProtoReflect.Descriptor instead.
+func (*CloseOpenFilesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *CloseOpenFilesRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *CloseOpenFilesRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *CloseOpenFilesRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *CloseOpenFilesRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *CloseOpenFilesRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+// CloseOpenFilesResponse holds the files that were closed.
+type CloseOpenFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first files in order of path, up to 1 MiB.
+	Files []*OpenFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// How many were closed.
+	Total         int32 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CloseOpenFilesResponse) Reset() {
+	*x = CloseOpenFilesResponse{}
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CloseOpenFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CloseOpenFilesResponse) ProtoMessage() {}
+
+func (x *CloseOpenFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CloseOpenFilesResponse.ProtoReflect.Descriptor instead.
+func (*CloseOpenFilesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+}
+
+func (x *CloseOpenFilesResponse) GetFiles() []*OpenFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *CloseOpenFilesResponse) GetTotal() int32 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
 // SetServiceAddressRequest names an NFS share whose type has automatic failover.
 type SetServiceAddressRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2731,7 +3078,7 @@ type SetServiceAddressRequest struct {
 
 func (x *SetServiceAddressRequest) Reset() {
 	*x = SetServiceAddressRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2743,7 +3090,7 @@ func (x *SetServiceAddressRequest) String() string {
 func (*SetServiceAddressRequest) ProtoMessage() {}
 
 func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[23]
+	mi := &file_cairn_v1_share_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2756,7 +3103,7 @@ func (x *SetServiceAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressRequest.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetServiceAddressRequest) GetMutation() *Mutation {
@@ -2801,7 +3148,7 @@ type SetServiceAddressResponse struct {
 
 func (x *SetServiceAddressResponse) Reset() {
 	*x = SetServiceAddressResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2813,7 +3160,7 @@ func (x *SetServiceAddressResponse) String() string {
 func (*SetServiceAddressResponse) ProtoMessage() {}
 
 func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[24]
+	mi := &file_cairn_v1_share_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2826,7 +3173,7 @@ func (x *SetServiceAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetServiceAddressResponse.ProtoReflect.Descriptor instead.
 func (*SetServiceAddressResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *SetServiceAddressResponse) GetShare() *Share {
@@ -2892,7 +3239,7 @@ type ManageShareRequest struct {
 
 func (x *ManageShareRequest) Reset() {
 	*x = ManageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2904,7 +3251,7 @@ func (x *ManageShareRequest) String() string {
 func (*ManageShareRequest) ProtoMessage() {}
 
 func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[25]
+	mi := &file_cairn_v1_share_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2917,7 +3264,7 @@ func (x *ManageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ManageShareRequest) GetMutation() *Mutation {
@@ -3061,7 +3408,7 @@ type ManageShareResponse struct {
 
 func (x *ManageShareResponse) Reset() {
 	*x = ManageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3073,7 +3420,7 @@ func (x *ManageShareResponse) String() string {
 func (*ManageShareResponse) ProtoMessage() {}
 
 func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[26]
+	mi := &file_cairn_v1_share_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3086,7 +3433,7 @@ func (x *ManageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *ManageShareResponse) GetShare() *Share {
@@ -3127,7 +3474,7 @@ type UnmanageShareRequest struct {
 
 func (x *UnmanageShareRequest) Reset() {
 	*x = UnmanageShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3139,7 +3486,7 @@ func (x *UnmanageShareRequest) String() string {
 func (*UnmanageShareRequest) ProtoMessage() {}
 
 func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[27]
+	mi := &file_cairn_v1_share_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3152,7 +3499,7 @@ func (x *UnmanageShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *UnmanageShareRequest) GetMutation() *Mutation {
@@ -3200,7 +3547,7 @@ type UnmanageShareResponse struct {
 
 func (x *UnmanageShareResponse) Reset() {
 	*x = UnmanageShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3212,7 +3559,7 @@ func (x *UnmanageShareResponse) String() string {
 func (*UnmanageShareResponse) ProtoMessage() {}
 
 func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[28]
+	mi := &file_cairn_v1_share_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3225,7 +3572,7 @@ func (x *UnmanageShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *UnmanageShareResponse) GetId() string {
@@ -3277,7 +3624,7 @@ type MoveShareRequest struct {
 
 func (x *MoveShareRequest) Reset() {
 	*x = MoveShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3289,7 +3636,7 @@ func (x *MoveShareRequest) String() string {
 func (*MoveShareRequest) ProtoMessage() {}
 
 func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[29]
+	mi := &file_cairn_v1_share_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3302,7 +3649,7 @@ func (x *MoveShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *MoveShareRequest) GetMutation() *Mutation {
@@ -3368,7 +3715,7 @@ type MoveShareResponse struct {
 
 func (x *MoveShareResponse) Reset() {
 	*x = MoveShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3380,7 +3727,7 @@ func (x *MoveShareResponse) String() string {
 func (*MoveShareResponse) ProtoMessage() {}
 
 func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[30]
+	mi := &file_cairn_v1_share_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3393,7 +3740,7 @@ func (x *MoveShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *MoveShareResponse) GetShare() *Share {
@@ -3470,7 +3817,7 @@ type RetypeShareRequest struct {
 
 func (x *RetypeShareRequest) Reset() {
 	*x = RetypeShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3482,7 +3829,7 @@ func (x *RetypeShareRequest) String() string {
 func (*RetypeShareRequest) ProtoMessage() {}
 
 func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[31]
+	mi := &file_cairn_v1_share_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3495,7 +3842,7 @@ func (x *RetypeShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareRequest.ProtoReflect.Descriptor instead.
 func (*RetypeShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *RetypeShareRequest) GetMutation() *Mutation {
@@ -3585,7 +3932,7 @@ type RetypeShareResponse struct {
 
 func (x *RetypeShareResponse) Reset() {
 	*x = RetypeShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3944,7 @@ func (x *RetypeShareResponse) String() string {
 func (*RetypeShareResponse) ProtoMessage() {}
 
 func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[32]
+	mi := &file_cairn_v1_share_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3957,7 @@ func (x *RetypeShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetypeShareResponse.ProtoReflect.Descriptor instead.
 func (*RetypeShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *RetypeShareResponse) GetShare() *Share {
@@ -3681,7 +4028,7 @@ type OfferShareRequest struct {
 
 func (x *OfferShareRequest) Reset() {
 	*x = OfferShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3693,7 +4040,7 @@ func (x *OfferShareRequest) String() string {
 func (*OfferShareRequest) ProtoMessage() {}
 
 func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[33]
+	mi := &file_cairn_v1_share_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3706,7 +4053,7 @@ func (x *OfferShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareRequest.ProtoReflect.Descriptor instead.
 func (*OfferShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *OfferShareRequest) GetMutation() *Mutation {
@@ -3758,7 +4105,7 @@ type OfferShareResponse struct {
 
 func (x *OfferShareResponse) Reset() {
 	*x = OfferShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3770,7 +4117,7 @@ func (x *OfferShareResponse) String() string {
 func (*OfferShareResponse) ProtoMessage() {}
 
 func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[34]
+	mi := &file_cairn_v1_share_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3783,7 +4130,7 @@ func (x *OfferShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OfferShareResponse.ProtoReflect.Descriptor instead.
 func (*OfferShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *OfferShareResponse) GetKey() string {
@@ -3819,7 +4166,7 @@ type AcceptShareRequest struct {
 
 func (x *AcceptShareRequest) Reset() {
 	*x = AcceptShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3831,7 +4178,7 @@ func (x *AcceptShareRequest) String() string {
 func (*AcceptShareRequest) ProtoMessage() {}
 
 func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[35]
+	mi := &file_cairn_v1_share_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3844,7 +4191,7 @@ func (x *AcceptShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareRequest.ProtoReflect.Descriptor instead.
 func (*AcceptShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *AcceptShareRequest) GetMutation() *Mutation {
@@ -3901,7 +4248,7 @@ type AcceptShareResponse struct {
 
 func (x *AcceptShareResponse) Reset() {
 	*x = AcceptShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3913,7 +4260,7 @@ func (x *AcceptShareResponse) String() string {
 func (*AcceptShareResponse) ProtoMessage() {}
 
 func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[36]
+	mi := &file_cairn_v1_share_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3926,7 +4273,7 @@ func (x *AcceptShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AcceptShareResponse.ProtoReflect.Descriptor instead.
 func (*AcceptShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *AcceptShareResponse) GetShare() *Share {
@@ -3979,7 +4326,7 @@ type CutOverShareRequest struct {
 
 func (x *CutOverShareRequest) Reset() {
 	*x = CutOverShareRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[37]
+	mi := &file_cairn_v1_share_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3991,7 +4338,7 @@ func (x *CutOverShareRequest) String() string {
 func (*CutOverShareRequest) ProtoMessage() {}
 
 func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[37]
+	mi := &file_cairn_v1_share_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4004,7 +4351,7 @@ func (x *CutOverShareRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *CutOverShareRequest) GetMutation() *Mutation {
@@ -4052,7 +4399,7 @@ type CutOverShareResponse struct {
 
 func (x *CutOverShareResponse) Reset() {
 	*x = CutOverShareResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[38]
+	mi := &file_cairn_v1_share_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4064,7 +4411,7 @@ func (x *CutOverShareResponse) String() string {
 func (*CutOverShareResponse) ProtoMessage() {}
 
 func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[38]
+	mi := &file_cairn_v1_share_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4077,7 +4424,7 @@ func (x *CutOverShareResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *CutOverShareResponse) GetShare() *Share {
@@ -4145,7 +4492,7 @@ type CreateSharesRequest struct {
 
 func (x *CreateSharesRequest) Reset() {
 	*x = CreateSharesRequest{}
-	mi := &file_cairn_v1_share_proto_msgTypes[39]
+	mi := &file_cairn_v1_share_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4157,7 +4504,7 @@ func (x *CreateSharesRequest) String() string {
 func (*CreateSharesRequest) ProtoMessage() {}
 
 func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[39]
+	mi := &file_cairn_v1_share_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4170,7 +4517,7 @@ func (x *CreateSharesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesRequest.ProtoReflect.Descriptor instead.
 func (*CreateSharesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *CreateSharesRequest) GetMutation() *Mutation {
@@ -4207,7 +4554,7 @@ type CreateSharesResponse struct {
 
 func (x *CreateSharesResponse) Reset() {
 	*x = CreateSharesResponse{}
-	mi := &file_cairn_v1_share_proto_msgTypes[40]
+	mi := &file_cairn_v1_share_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4219,7 +4566,7 @@ func (x *CreateSharesResponse) String() string {
 func (*CreateSharesResponse) ProtoMessage() {}
 
 func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[40]
+	mi := &file_cairn_v1_share_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4232,7 +4579,7 @@ func (x *CreateSharesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateSharesResponse.ProtoReflect.Descriptor instead.
 func (*CreateSharesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *CreateSharesResponse) GetShares() []*CreateShareResponse {
@@ -4264,7 +4611,7 @@ type Reservation struct {
 
 func (x *Reservation) Reset() {
 	*x = Reservation{}
-	mi := &file_cairn_v1_share_proto_msgTypes[41]
+	mi := &file_cairn_v1_share_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4276,7 +4623,7 @@ func (x *Reservation) String() string {
 func (*Reservation) ProtoMessage() {}
 
 func (x *Reservation) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_share_proto_msgTypes[41]
+	mi := &file_cairn_v1_share_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4289,7 +4636,7 @@ func (x *Reservation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reservation.ProtoReflect.Descriptor instead.
 func (*Reservation) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_share_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_share_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Reservation) GetId() string {
@@ -4602,7 +4949,30 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x10_warn_at_percent\"R\n" +
 	"\x13UpdateShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"\xa3\x01\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x83\x01\n" +
+	"\bOpenFile\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
+	"\x06client\x18\x03 \x01(\tR\x06client\x12\x1a\n" +
+	"\bwritable\x18\x04 \x01(\bR\bwritable\x12\x1b\n" +
+	"\topened_at\x18\x05 \x01(\tR\bopenedAt\"n\n" +
+	"\x14ListOpenFilesRequest\x12\x14\n" +
+	"\x05share\x18\x01 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\"W\n" +
+	"\x15ListOpenFilesResponse\x12(\n" +
+	"\x05files\x18\x01 \x03(\v2\x12.cairn.v1.OpenFileR\x05files\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x05R\x05total\"\x9f\x01\n" +
+	"\x15CloseOpenFilesRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
+	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
+	"\x04path\x18\x04 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\"X\n" +
+	"\x16CloseOpenFilesResponse\x12(\n" +
+	"\x05files\x18\x01 \x03(\v2\x12.cairn.v1.OpenFileR\x05files\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x05R\x05total\"\xa3\x01\n" +
 	"\x18SetServiceAddressRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -4729,7 +5099,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\vReservation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
-	"\bconsumer\x18\x03 \x01(\tR\bconsumer2\x8a\v\n" +
+	"\bconsumer\x18\x03 \x01(\tR\bconsumer2\xb1\f\n" +
 	"\fShareService\x12J\n" +
 	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
 	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12b\n" +
@@ -4750,7 +5120,9 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"OfferShare\x12\x1b.cairn.v1.OfferShareRequest\x1a\x1c.cairn.v1.OfferShareResponse\x12J\n" +
 	"\vAcceptShare\x12\x1c.cairn.v1.AcceptShareRequest\x1a\x1d.cairn.v1.AcceptShareResponse\x12M\n" +
-	"\fCutOverShare\x12\x1d.cairn.v1.CutOverShareRequest\x1a\x1e.cairn.v1.CutOverShareResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1P\x01b\x06proto3"
+	"\fCutOverShare\x12\x1d.cairn.v1.CutOverShareRequest\x1a\x1e.cairn.v1.CutOverShareResponse\x12P\n" +
+	"\rListOpenFiles\x12\x1e.cairn.v1.ListOpenFilesRequest\x1a\x1f.cairn.v1.ListOpenFilesResponse\x12S\n" +
+	"\x0eCloseOpenFiles\x12\x1f.cairn.v1.CloseOpenFilesRequest\x1a .cairn.v1.CloseOpenFilesResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1P\x01b\x06proto3"
 
 var (
 	file_cairn_v1_share_proto_rawDescOnce sync.Once
@@ -4764,7 +5136,7 @@ func file_cairn_v1_share_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_share_proto_rawDescData
 }
 
-var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 51)
+var file_cairn_v1_share_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
 var file_cairn_v1_share_proto_goTypes = []any{
 	(*Share)(nil),                       // 0: cairn.v1.Share
 	(*Scrub)(nil),                       // 1: cairn.v1.Scrub
@@ -4789,160 +5161,172 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*RevertShareResponse)(nil),         // 20: cairn.v1.RevertShareResponse
 	(*UpdateShareRequest)(nil),          // 21: cairn.v1.UpdateShareRequest
 	(*UpdateShareResponse)(nil),         // 22: cairn.v1.UpdateShareResponse
-	(*SetServiceAddressRequest)(nil),    // 23: cairn.v1.SetServiceAddressRequest
-	(*SetServiceAddressResponse)(nil),   // 24: cairn.v1.SetServiceAddressResponse
-	(*ManageShareRequest)(nil),          // 25: cairn.v1.ManageShareRequest
-	(*ManageShareResponse)(nil),         // 26: cairn.v1.ManageShareResponse
-	(*UnmanageShareRequest)(nil),        // 27: cairn.v1.UnmanageShareRequest
-	(*UnmanageShareResponse)(nil),       // 28: cairn.v1.UnmanageShareResponse
-	(*MoveShareRequest)(nil),            // 29: cairn.v1.MoveShareRequest
-	(*MoveShareResponse)(nil),           // 30: cairn.v1.MoveShareResponse
-	(*RetypeShareRequest)(nil),          // 31: cairn.v1.RetypeShareRequest
-	(*RetypeShareResponse)(nil),         // 32: cairn.v1.RetypeShareResponse
-	(*OfferShareRequest)(nil),           // 33: cairn.v1.OfferShareRequest
-	(*OfferShareResponse)(nil),          // 34: cairn.v1.OfferShareResponse
-	(*AcceptShareRequest)(nil),          // 35: cairn.v1.AcceptShareRequest
-	(*AcceptShareResponse)(nil),         // 36: cairn.v1.AcceptShareResponse
-	(*CutOverShareRequest)(nil),         // 37: cairn.v1.CutOverShareRequest
-	(*CutOverShareResponse)(nil),        // 38: cairn.v1.CutOverShareResponse
-	(*CreateSharesRequest)(nil),         // 39: cairn.v1.CreateSharesRequest
-	(*CreateSharesResponse)(nil),        // 40: cairn.v1.CreateSharesResponse
-	(*Reservation)(nil),                 // 41: cairn.v1.Reservation
-	nil,                                 // 42: cairn.v1.Share.MetadataEntry
-	nil,                                 // 43: cairn.v1.Share.AnnotationsEntry
-	nil,                                 // 44: cairn.v1.Replica.AnnotationsEntry
-	nil,                                 // 45: cairn.v1.CreateShareRequest.MetadataEntry
-	nil,                                 // 46: cairn.v1.CreateShareRequest.AnnotationsEntry
-	nil,                                 // 47: cairn.v1.UpdateShareRequest.SetMetadataEntry
-	nil,                                 // 48: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
-	nil,                                 // 49: cairn.v1.ManageShareRequest.MetadataEntry
-	nil,                                 // 50: cairn.v1.ManageShareRequest.AnnotationsEntry
-	(*Fault)(nil),                       // 51: cairn.v1.Fault
-	(*Task)(nil),                        // 52: cairn.v1.Task
-	(*ExportLocation)(nil),              // 53: cairn.v1.ExportLocation
-	(*Usage)(nil),                       // 54: cairn.v1.Usage
-	(*Condition)(nil),                   // 55: cairn.v1.Condition
-	(*AccessRule)(nil),                  // 56: cairn.v1.AccessRule
-	(*BackupSchedule)(nil),              // 57: cairn.v1.BackupSchedule
-	(*Mutation)(nil),                    // 58: cairn.v1.Mutation
-	(*Read)(nil),                        // 59: cairn.v1.Read
-	(*NewPassword)(nil),                 // 60: cairn.v1.NewPassword
+	(*OpenFile)(nil),                    // 23: cairn.v1.OpenFile
+	(*ListOpenFilesRequest)(nil),        // 24: cairn.v1.ListOpenFilesRequest
+	(*ListOpenFilesResponse)(nil),       // 25: cairn.v1.ListOpenFilesResponse
+	(*CloseOpenFilesRequest)(nil),       // 26: cairn.v1.CloseOpenFilesRequest
+	(*CloseOpenFilesResponse)(nil),      // 27: cairn.v1.CloseOpenFilesResponse
+	(*SetServiceAddressRequest)(nil),    // 28: cairn.v1.SetServiceAddressRequest
+	(*SetServiceAddressResponse)(nil),   // 29: cairn.v1.SetServiceAddressResponse
+	(*ManageShareRequest)(nil),          // 30: cairn.v1.ManageShareRequest
+	(*ManageShareResponse)(nil),         // 31: cairn.v1.ManageShareResponse
+	(*UnmanageShareRequest)(nil),        // 32: cairn.v1.UnmanageShareRequest
+	(*UnmanageShareResponse)(nil),       // 33: cairn.v1.UnmanageShareResponse
+	(*MoveShareRequest)(nil),            // 34: cairn.v1.MoveShareRequest
+	(*MoveShareResponse)(nil),           // 35: cairn.v1.MoveShareResponse
+	(*RetypeShareRequest)(nil),          // 36: cairn.v1.RetypeShareRequest
+	(*RetypeShareResponse)(nil),         // 37: cairn.v1.RetypeShareResponse
+	(*OfferShareRequest)(nil),           // 38: cairn.v1.OfferShareRequest
+	(*OfferShareResponse)(nil),          // 39: cairn.v1.OfferShareResponse
+	(*AcceptShareRequest)(nil),          // 40: cairn.v1.AcceptShareRequest
+	(*AcceptShareResponse)(nil),         // 41: cairn.v1.AcceptShareResponse
+	(*CutOverShareRequest)(nil),         // 42: cairn.v1.CutOverShareRequest
+	(*CutOverShareResponse)(nil),        // 43: cairn.v1.CutOverShareResponse
+	(*CreateSharesRequest)(nil),         // 44: cairn.v1.CreateSharesRequest
+	(*CreateSharesResponse)(nil),        // 45: cairn.v1.CreateSharesResponse
+	(*Reservation)(nil),                 // 46: cairn.v1.Reservation
+	nil,                                 // 47: cairn.v1.Share.MetadataEntry
+	nil,                                 // 48: cairn.v1.Share.AnnotationsEntry
+	nil,                                 // 49: cairn.v1.Replica.AnnotationsEntry
+	nil,                                 // 50: cairn.v1.CreateShareRequest.MetadataEntry
+	nil,                                 // 51: cairn.v1.CreateShareRequest.AnnotationsEntry
+	nil,                                 // 52: cairn.v1.UpdateShareRequest.SetMetadataEntry
+	nil,                                 // 53: cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	nil,                                 // 54: cairn.v1.ManageShareRequest.MetadataEntry
+	nil,                                 // 55: cairn.v1.ManageShareRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 56: cairn.v1.Fault
+	(*Task)(nil),                        // 57: cairn.v1.Task
+	(*ExportLocation)(nil),              // 58: cairn.v1.ExportLocation
+	(*Usage)(nil),                       // 59: cairn.v1.Usage
+	(*Condition)(nil),                   // 60: cairn.v1.Condition
+	(*AccessRule)(nil),                  // 61: cairn.v1.AccessRule
+	(*BackupSchedule)(nil),              // 62: cairn.v1.BackupSchedule
+	(*Mutation)(nil),                    // 63: cairn.v1.Mutation
+	(*Read)(nil),                        // 64: cairn.v1.Read
+	(*NewPassword)(nil),                 // 65: cairn.v1.NewPassword
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
-	51, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
-	52, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
-	42, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
-	53, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
+	56, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
+	57, // 1: cairn.v1.Share.task:type_name -> cairn.v1.Task
+	47, // 2: cairn.v1.Share.metadata:type_name -> cairn.v1.Share.MetadataEntry
+	58, // 3: cairn.v1.Share.locations:type_name -> cairn.v1.ExportLocation
 	3,  // 4: cairn.v1.Share.replicas:type_name -> cairn.v1.Replica
-	52, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
-	54, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
-	55, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
-	43, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
-	56, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
+	57, // 5: cairn.v1.Share.move:type_name -> cairn.v1.Task
+	59, // 6: cairn.v1.Share.usage:type_name -> cairn.v1.Usage
+	60, // 7: cairn.v1.Share.conditions:type_name -> cairn.v1.Condition
+	48, // 8: cairn.v1.Share.annotations:type_name -> cairn.v1.Share.AnnotationsEntry
+	61, // 9: cairn.v1.Share.attachments:type_name -> cairn.v1.AccessRule
 	1,  // 10: cairn.v1.Share.scrub:type_name -> cairn.v1.Scrub
-	41, // 11: cairn.v1.Share.reservations:type_name -> cairn.v1.Reservation
-	57, // 12: cairn.v1.Share.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	46, // 11: cairn.v1.Share.reservations:type_name -> cairn.v1.Reservation
+	62, // 12: cairn.v1.Share.backup_schedule:type_name -> cairn.v1.BackupSchedule
 	2,  // 13: cairn.v1.Scrub.different_ranges:type_name -> cairn.v1.ByteRange
-	52, // 14: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
-	51, // 15: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
-	53, // 16: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
-	44, // 17: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
+	57, // 14: cairn.v1.Scrub.task:type_name -> cairn.v1.Task
+	56, // 15: cairn.v1.Replica.fault:type_name -> cairn.v1.Fault
+	58, // 16: cairn.v1.Replica.locations:type_name -> cairn.v1.ExportLocation
+	49, // 17: cairn.v1.Replica.annotations:type_name -> cairn.v1.Replica.AnnotationsEntry
 	4,  // 18: cairn.v1.Replica.mirror:type_name -> cairn.v1.Mirror
-	58, // 19: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	45, // 20: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
-	46, // 21: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
+	63, // 19: cairn.v1.CreateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	50, // 20: cairn.v1.CreateShareRequest.metadata:type_name -> cairn.v1.CreateShareRequest.MetadataEntry
+	51, // 21: cairn.v1.CreateShareRequest.annotations:type_name -> cairn.v1.CreateShareRequest.AnnotationsEntry
 	0,  // 22: cairn.v1.CreateShareResponse.share:type_name -> cairn.v1.Share
-	52, // 23: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
-	58, // 24: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 23: cairn.v1.CreateShareResponse.task:type_name -> cairn.v1.Task
+	63, // 24: cairn.v1.RecordUnplacedShareRequest.mutation:type_name -> cairn.v1.Mutation
 	5,  // 25: cairn.v1.RecordUnplacedShareRequest.attributes:type_name -> cairn.v1.CreateShareRequest
 	0,  // 26: cairn.v1.RecordUnplacedShareResponse.share:type_name -> cairn.v1.Share
-	59, // 27: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
+	64, // 27: cairn.v1.GetShareRequest.read:type_name -> cairn.v1.Read
 	0,  // 28: cairn.v1.GetShareResponse.share:type_name -> cairn.v1.Share
-	59, // 29: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
+	64, // 29: cairn.v1.ListSharesRequest.read:type_name -> cairn.v1.Read
 	0,  // 30: cairn.v1.ListSharesResponse.shares:type_name -> cairn.v1.Share
-	58, // 31: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 32: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
-	58, // 33: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 31: cairn.v1.DeleteShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 32: cairn.v1.DeleteShareResponse.task:type_name -> cairn.v1.Task
+	63, // 33: cairn.v1.RestoreShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 34: cairn.v1.RestoreShareResponse.share:type_name -> cairn.v1.Share
-	52, // 35: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
-	58, // 36: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 35: cairn.v1.RestoreShareResponse.task:type_name -> cairn.v1.Task
+	63, // 36: cairn.v1.ResizeShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 37: cairn.v1.ResizeShareResponse.share:type_name -> cairn.v1.Share
-	52, // 38: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
-	58, // 39: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 38: cairn.v1.ResizeShareResponse.task:type_name -> cairn.v1.Task
+	63, // 39: cairn.v1.RevertShareRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 40: cairn.v1.RevertShareResponse.share:type_name -> cairn.v1.Share
-	52, // 41: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
-	58, // 42: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
-	47, // 43: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
-	48, // 44: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
+	57, // 41: cairn.v1.RevertShareResponse.task:type_name -> cairn.v1.Task
+	63, // 42: cairn.v1.UpdateShareRequest.mutation:type_name -> cairn.v1.Mutation
+	52, // 43: cairn.v1.UpdateShareRequest.set_metadata:type_name -> cairn.v1.UpdateShareRequest.SetMetadataEntry
+	53, // 44: cairn.v1.UpdateShareRequest.set_annotations:type_name -> cairn.v1.UpdateShareRequest.SetAnnotationsEntry
 	0,  // 45: cairn.v1.UpdateShareResponse.share:type_name -> cairn.v1.Share
-	58, // 46: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 47: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
-	58, // 48: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	49, // 49: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
-	50, // 50: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
-	0,  // 51: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
-	52, // 52: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
-	58, // 53: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
-	52, // 54: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
-	58, // 55: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 56: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
-	52, // 57: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
-	58, // 58: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 59: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
-	52, // 60: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
-	58, // 61: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
-	58, // 62: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 63: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
-	60, // 64: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
-	52, // 65: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
-	58, // 66: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 67: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
-	52, // 68: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
-	58, // 69: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
-	5,  // 70: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
-	6,  // 71: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
-	52, // 72: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
-	5,  // 73: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
-	39, // 74: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
-	7,  // 75: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
-	9,  // 76: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
-	11, // 77: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
-	13, // 78: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
-	15, // 79: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
-	17, // 80: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
-	19, // 81: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
-	21, // 82: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
-	23, // 83: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
-	25, // 84: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
-	27, // 85: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
-	29, // 86: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
-	31, // 87: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
-	33, // 88: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
-	35, // 89: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
-	37, // 90: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
-	6,  // 91: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	40, // 92: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	8,  // 93: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
-	10, // 94: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	12, // 95: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	14, // 96: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	16, // 97: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	18, // 98: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	20, // 99: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	22, // 100: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	24, // 101: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	26, // 102: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	28, // 103: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	30, // 104: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	32, // 105: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	34, // 106: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	36, // 107: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	38, // 108: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	91, // [91:109] is the sub-list for method output_type
-	73, // [73:91] is the sub-list for method input_type
-	73, // [73:73] is the sub-list for extension type_name
-	73, // [73:73] is the sub-list for extension extendee
-	0,  // [0:73] is the sub-list for field type_name
+	23, // 46: cairn.v1.ListOpenFilesResponse.files:type_name -> cairn.v1.OpenFile
+	63, // 47: cairn.v1.CloseOpenFilesRequest.mutation:type_name -> cairn.v1.Mutation
+	23, // 48: cairn.v1.CloseOpenFilesResponse.files:type_name -> cairn.v1.OpenFile
+	63, // 49: cairn.v1.SetServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 50: cairn.v1.SetServiceAddressResponse.share:type_name -> cairn.v1.Share
+	63, // 51: cairn.v1.ManageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	54, // 52: cairn.v1.ManageShareRequest.metadata:type_name -> cairn.v1.ManageShareRequest.MetadataEntry
+	55, // 53: cairn.v1.ManageShareRequest.annotations:type_name -> cairn.v1.ManageShareRequest.AnnotationsEntry
+	0,  // 54: cairn.v1.ManageShareResponse.share:type_name -> cairn.v1.Share
+	57, // 55: cairn.v1.ManageShareResponse.task:type_name -> cairn.v1.Task
+	63, // 56: cairn.v1.UnmanageShareRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 57: cairn.v1.UnmanageShareResponse.task:type_name -> cairn.v1.Task
+	63, // 58: cairn.v1.MoveShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 59: cairn.v1.MoveShareResponse.share:type_name -> cairn.v1.Share
+	57, // 60: cairn.v1.MoveShareResponse.task:type_name -> cairn.v1.Task
+	63, // 61: cairn.v1.RetypeShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 62: cairn.v1.RetypeShareResponse.share:type_name -> cairn.v1.Share
+	57, // 63: cairn.v1.RetypeShareResponse.task:type_name -> cairn.v1.Task
+	63, // 64: cairn.v1.OfferShareRequest.mutation:type_name -> cairn.v1.Mutation
+	63, // 65: cairn.v1.AcceptShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 66: cairn.v1.AcceptShareResponse.share:type_name -> cairn.v1.Share
+	65, // 67: cairn.v1.AcceptShareResponse.passwords:type_name -> cairn.v1.NewPassword
+	57, // 68: cairn.v1.AcceptShareResponse.task:type_name -> cairn.v1.Task
+	63, // 69: cairn.v1.CutOverShareRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 70: cairn.v1.CutOverShareResponse.share:type_name -> cairn.v1.Share
+	57, // 71: cairn.v1.CutOverShareResponse.task:type_name -> cairn.v1.Task
+	63, // 72: cairn.v1.CreateSharesRequest.mutation:type_name -> cairn.v1.Mutation
+	5,  // 73: cairn.v1.CreateSharesRequest.shares:type_name -> cairn.v1.CreateShareRequest
+	6,  // 74: cairn.v1.CreateSharesResponse.shares:type_name -> cairn.v1.CreateShareResponse
+	57, // 75: cairn.v1.CreateSharesResponse.task:type_name -> cairn.v1.Task
+	5,  // 76: cairn.v1.ShareService.CreateShare:input_type -> cairn.v1.CreateShareRequest
+	44, // 77: cairn.v1.ShareService.CreateShares:input_type -> cairn.v1.CreateSharesRequest
+	7,  // 78: cairn.v1.ShareService.RecordUnplacedShare:input_type -> cairn.v1.RecordUnplacedShareRequest
+	9,  // 79: cairn.v1.ShareService.GetShare:input_type -> cairn.v1.GetShareRequest
+	11, // 80: cairn.v1.ShareService.ListShares:input_type -> cairn.v1.ListSharesRequest
+	13, // 81: cairn.v1.ShareService.DeleteShare:input_type -> cairn.v1.DeleteShareRequest
+	15, // 82: cairn.v1.ShareService.RestoreShare:input_type -> cairn.v1.RestoreShareRequest
+	17, // 83: cairn.v1.ShareService.ResizeShare:input_type -> cairn.v1.ResizeShareRequest
+	19, // 84: cairn.v1.ShareService.RevertShare:input_type -> cairn.v1.RevertShareRequest
+	21, // 85: cairn.v1.ShareService.UpdateShare:input_type -> cairn.v1.UpdateShareRequest
+	28, // 86: cairn.v1.ShareService.SetServiceAddress:input_type -> cairn.v1.SetServiceAddressRequest
+	30, // 87: cairn.v1.ShareService.ManageShare:input_type -> cairn.v1.ManageShareRequest
+	32, // 88: cairn.v1.ShareService.UnmanageShare:input_type -> cairn.v1.UnmanageShareRequest
+	34, // 89: cairn.v1.ShareService.MoveShare:input_type -> cairn.v1.MoveShareRequest
+	36, // 90: cairn.v1.ShareService.RetypeShare:input_type -> cairn.v1.RetypeShareRequest
+	38, // 91: cairn.v1.ShareService.OfferShare:input_type -> cairn.v1.OfferShareRequest
+	40, // 92: cairn.v1.ShareService.AcceptShare:input_type -> cairn.v1.AcceptShareRequest
+	42, // 93: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
+	24, // 94: cairn.v1.ShareService.ListOpenFiles:input_type -> cairn.v1.ListOpenFilesRequest
+	26, // 95: cairn.v1.ShareService.CloseOpenFiles:input_type -> cairn.v1.CloseOpenFilesRequest
+	6,  // 96: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	45, // 97: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 98: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
+	10, // 99: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	12, // 100: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	14, // 101: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	16, // 102: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	18, // 103: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	20, // 104: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	22, // 105: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	29, // 106: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	31, // 107: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	33, // 108: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	35, // 109: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	37, // 110: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	39, // 111: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	41, // 112: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	43, // 113: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	25, // 114: cairn.v1.ShareService.ListOpenFiles:output_type -> cairn.v1.ListOpenFilesResponse
+	27, // 115: cairn.v1.ShareService.CloseOpenFiles:output_type -> cairn.v1.CloseOpenFilesResponse
+	96, // [96:116] is the sub-list for method output_type
+	76, // [76:96] is the sub-list for method input_type
+	76, // [76:76] is the sub-list for extension type_name
+	76, // [76:76] is the sub-list for extension extendee
+	0,  // [0:76] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_share_proto_init() }
@@ -4956,14 +5340,14 @@ func file_cairn_v1_share_proto_init() {
 	file_cairn_v1_share_proto_msgTypes[3].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[5].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[21].OneofWrappers = []any{}
-	file_cairn_v1_share_proto_msgTypes[25].OneofWrappers = []any{}
+	file_cairn_v1_share_proto_msgTypes[30].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_share_proto_rawDesc), len(file_cairn_v1_share_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   51,
+			NumMessages:   56,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -37,6 +37,8 @@ const (
 	ShareService_OfferShare_FullMethodName          = "/cairn.v1.ShareService/OfferShare"
 	ShareService_AcceptShare_FullMethodName         = "/cairn.v1.ShareService/AcceptShare"
 	ShareService_CutOverShare_FullMethodName        = "/cairn.v1.ShareService/CutOverShare"
+	ShareService_ListOpenFiles_FullMethodName       = "/cairn.v1.ShareService/ListOpenFiles"
+	ShareService_CloseOpenFiles_FullMethodName      = "/cairn.v1.ShareService/CloseOpenFiles"
 )
 
 // ShareServiceClient is the client API for ShareService service.
@@ -98,6 +100,10 @@ type ShareServiceClient interface {
 	AcceptShare(ctx context.Context, in *AcceptShareRequest, opts ...grpc.CallOption) (*AcceptShareResponse, error)
 	// CutOverShare completes a move that was started with hold.
 	CutOverShare(ctx context.Context, in *CutOverShareRequest, opts ...grpc.CallOption) (*CutOverShareResponse, error)
+	// ListOpenFiles returns the files and directories that the clients of an SMB share have open.
+	ListOpenFiles(ctx context.Context, in *ListOpenFilesRequest, opts ...grpc.CallOption) (*ListOpenFilesResponse, error)
+	// CloseOpenFiles closes such files, and releases their locks. Their users lose unsaved changes.
+	CloseOpenFiles(ctx context.Context, in *CloseOpenFilesRequest, opts ...grpc.CallOption) (*CloseOpenFilesResponse, error)
 }
 
 type shareServiceClient struct {
@@ -288,6 +294,26 @@ func (c *shareServiceClient) CutOverShare(ctx context.Context, in *CutOverShareR
 	return out, nil
 }
 
+func (c *shareServiceClient) ListOpenFiles(ctx context.Context, in *ListOpenFilesRequest, opts ...grpc.CallOption) (*ListOpenFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListOpenFilesResponse)
+	err := c.cc.Invoke(ctx, ShareService_ListOpenFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *shareServiceClient) CloseOpenFiles(ctx context.Context, in *CloseOpenFilesRequest, opts ...grpc.CallOption) (*CloseOpenFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CloseOpenFilesResponse)
+	err := c.cc.Invoke(ctx, ShareService_CloseOpenFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ShareServiceServer is the server API for ShareService service.
 // All implementations must embed UnimplementedShareServiceServer
 // for forward compatibility.
@@ -347,6 +373,10 @@ type ShareServiceServer interface {
 	AcceptShare(context.Context, *AcceptShareRequest) (*AcceptShareResponse, error)
 	// CutOverShare completes a move that was started with hold.
 	CutOverShare(context.Context, *CutOverShareRequest) (*CutOverShareResponse, error)
+	// ListOpenFiles returns the files and directories that the clients of an SMB share have open.
+	ListOpenFiles(context.Context, *ListOpenFilesRequest) (*ListOpenFilesResponse, error)
+	// CloseOpenFiles closes such files, and releases their locks. Their users lose unsaved changes.
+	CloseOpenFiles(context.Context, *CloseOpenFilesRequest) (*CloseOpenFilesResponse, error)
 	mustEmbedUnimplementedShareServiceServer()
 }
 
@@ -410,6 +440,12 @@ func (UnimplementedShareServiceServer) AcceptShare(context.Context, *AcceptShare
 }
 func (UnimplementedShareServiceServer) CutOverShare(context.Context, *CutOverShareRequest) (*CutOverShareResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CutOverShare not implemented")
+}
+func (UnimplementedShareServiceServer) ListOpenFiles(context.Context, *ListOpenFilesRequest) (*ListOpenFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListOpenFiles not implemented")
+}
+func (UnimplementedShareServiceServer) CloseOpenFiles(context.Context, *CloseOpenFilesRequest) (*CloseOpenFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CloseOpenFiles not implemented")
 }
 func (UnimplementedShareServiceServer) mustEmbedUnimplementedShareServiceServer() {}
 func (UnimplementedShareServiceServer) testEmbeddedByValue()                      {}
@@ -756,6 +792,42 @@ func _ShareService_CutOverShare_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ShareService_ListOpenFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListOpenFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ShareServiceServer).ListOpenFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ShareService_ListOpenFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ShareServiceServer).ListOpenFiles(ctx, req.(*ListOpenFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ShareService_CloseOpenFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CloseOpenFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ShareServiceServer).CloseOpenFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ShareService_CloseOpenFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ShareServiceServer).CloseOpenFiles(ctx, req.(*CloseOpenFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ShareService_ServiceDesc is the grpc.ServiceDesc for ShareService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -834,6 +906,14 @@ var ShareService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CutOverShare",
 			Handler:    _ShareService_CutOverShare_Handler,
+		},
+		{
+			MethodName: "ListOpenFiles",
+			Handler:    _ShareService_ListOpenFiles_Handler,
+		},
+		{
+			MethodName: "CloseOpenFiles",
+			Handler:    _ShareService_CloseOpenFiles_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

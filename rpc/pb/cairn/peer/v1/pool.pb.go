@@ -21,6 +21,225 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// QueryOpenFilesRequest selects open files.
+type QueryOpenFilesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the share.
+	Share string `protobuf:"bytes,1,opt,name=share,proto3" json:"share,omitempty"`
+	// ID of its share server; empty means the node's own Samba.
+	Server string `protobuf:"bytes,2,opt,name=server,proto3" json:"server,omitempty"`
+	// Only this relative path and everything below it; empty means all.
+	Path string `protobuf:"bytes,3,opt,name=path,proto3" json:"path,omitempty"`
+	// Only this login; empty means all.
+	User string `protobuf:"bytes,4,opt,name=user,proto3" json:"user,omitempty"`
+	// Whether to close the files.
+	Close         bool `protobuf:"varint,5,opt,name=close,proto3" json:"close,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryOpenFilesRequest) Reset() {
+	*x = QueryOpenFilesRequest{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryOpenFilesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryOpenFilesRequest) ProtoMessage() {}
+
+func (x *QueryOpenFilesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryOpenFilesRequest.ProtoReflect.Descriptor instead.
+func (*QueryOpenFilesRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *QueryOpenFilesRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *QueryOpenFilesRequest) GetServer() string {
+	if x != nil {
+		return x.Server
+	}
+	return ""
+}
+
+func (x *QueryOpenFilesRequest) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *QueryOpenFilesRequest) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *QueryOpenFilesRequest) GetClose() bool {
+	if x != nil {
+		return x.Close
+	}
+	return false
+}
+
+// QueryOpenFilesResponse holds the selected files.
+type QueryOpenFilesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The first files in order of path.
+	Files []*OpenFile `protobuf:"bytes,1,rep,name=files,proto3" json:"files,omitempty"`
+	// How many were selected.
+	Total         int32 `protobuf:"varint,2,opt,name=total,proto3" json:"total,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryOpenFilesResponse) Reset() {
+	*x = QueryOpenFilesResponse{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryOpenFilesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryOpenFilesResponse) ProtoMessage() {}
+
+func (x *QueryOpenFilesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryOpenFilesResponse.ProtoReflect.Descriptor instead.
+func (*QueryOpenFilesResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *QueryOpenFilesResponse) GetFiles() []*OpenFile {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *QueryOpenFilesResponse) GetTotal() int32 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+// OpenFile is one handle of a client.
+type OpenFile struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Path relative to the share's root.
+	Path string `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
+	// Login of the user.
+	User string `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
+	// IP address of the client.
+	Client string `protobuf:"bytes,3,opt,name=client,proto3" json:"client,omitempty"`
+	// Whether the handle permits writing.
+	Writable bool `protobuf:"varint,4,opt,name=writable,proto3" json:"writable,omitempty"`
+	// When it was opened, in Unix nanoseconds; 0 if unknown.
+	OpenedAt      int64 `protobuf:"varint,5,opt,name=opened_at,json=openedAt,proto3" json:"opened_at,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenFile) Reset() {
+	*x = OpenFile{}
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenFile) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenFile) ProtoMessage() {}
+
+func (x *OpenFile) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenFile.ProtoReflect.Descriptor instead.
+func (*OpenFile) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *OpenFile) GetPath() string {
+	if x != nil {
+		return x.Path
+	}
+	return ""
+}
+
+func (x *OpenFile) GetUser() string {
+	if x != nil {
+		return x.User
+	}
+	return ""
+}
+
+func (x *OpenFile) GetClient() string {
+	if x != nil {
+		return x.Client
+	}
+	return ""
+}
+
+func (x *OpenFile) GetWritable() bool {
+	if x != nil {
+		return x.Writable
+	}
+	return false
+}
+
+func (x *OpenFile) GetOpenedAt() int64 {
+	if x != nil {
+		return x.OpenedAt
+	}
+	return 0
+}
+
 // ReadActivityRequest selects shares and volumes.
 type ReadActivityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -36,7 +255,7 @@ type ReadActivityRequest struct {
 
 func (x *ReadActivityRequest) Reset() {
 	*x = ReadActivityRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -48,7 +267,7 @@ func (x *ReadActivityRequest) String() string {
 func (*ReadActivityRequest) ProtoMessage() {}
 
 func (x *ReadActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[0]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -61,7 +280,7 @@ func (x *ReadActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadActivityRequest.ProtoReflect.Descriptor instead.
 func (*ReadActivityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{0}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *ReadActivityRequest) GetProjects() []string {
@@ -100,7 +319,7 @@ type ReadActivityResponse struct {
 
 func (x *ReadActivityResponse) Reset() {
 	*x = ReadActivityResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -112,7 +331,7 @@ func (x *ReadActivityResponse) String() string {
 func (*ReadActivityResponse) ProtoMessage() {}
 
 func (x *ReadActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[1]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -125,7 +344,7 @@ func (x *ReadActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadActivityResponse.ProtoReflect.Descriptor instead.
 func (*ReadActivityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{1}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *ReadActivityResponse) GetTotal() *Rates {
@@ -164,7 +383,7 @@ type Activity struct {
 
 func (x *Activity) Reset() {
 	*x = Activity{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -176,7 +395,7 @@ func (x *Activity) String() string {
 func (*Activity) ProtoMessage() {}
 
 func (x *Activity) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[2]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -189,7 +408,7 @@ func (x *Activity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Activity.ProtoReflect.Descriptor instead.
 func (*Activity) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{2}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Activity) GetShare() string {
@@ -230,7 +449,7 @@ type Rates struct {
 
 func (x *Rates) Reset() {
 	*x = Rates{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -242,7 +461,7 @@ func (x *Rates) String() string {
 func (*Rates) ProtoMessage() {}
 
 func (x *Rates) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[3]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -255,7 +474,7 @@ func (x *Rates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rates.ProtoReflect.Descriptor instead.
 func (*Rates) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{3}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Rates) GetReadOps() float64 {
@@ -312,7 +531,7 @@ type ReadHistoryRequest struct {
 
 func (x *ReadHistoryRequest) Reset() {
 	*x = ReadHistoryRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -324,7 +543,7 @@ func (x *ReadHistoryRequest) String() string {
 func (*ReadHistoryRequest) ProtoMessage() {}
 
 func (x *ReadHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[4]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -337,7 +556,7 @@ func (x *ReadHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadHistoryRequest.ProtoReflect.Descriptor instead.
 func (*ReadHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{4}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ReadHistoryRequest) GetNames() []string {
@@ -357,7 +576,7 @@ type ReadHistoryResponse struct {
 
 func (x *ReadHistoryResponse) Reset() {
 	*x = ReadHistoryResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -369,7 +588,7 @@ func (x *ReadHistoryResponse) String() string {
 func (*ReadHistoryResponse) ProtoMessage() {}
 
 func (x *ReadHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[5]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -382,7 +601,7 @@ func (x *ReadHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadHistoryResponse.ProtoReflect.Descriptor instead.
 func (*ReadHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{5}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ReadHistoryResponse) GetSeries() []*HistorySeries {
@@ -407,7 +626,7 @@ type HistorySeries struct {
 
 func (x *HistorySeries) Reset() {
 	*x = HistorySeries{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -419,7 +638,7 @@ func (x *HistorySeries) String() string {
 func (*HistorySeries) ProtoMessage() {}
 
 func (x *HistorySeries) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[6]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -432,7 +651,7 @@ func (x *HistorySeries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HistorySeries.ProtoReflect.Descriptor instead.
 func (*HistorySeries) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{6}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *HistorySeries) GetBegan() int64 {
@@ -466,7 +685,7 @@ type ReadUsageRequest struct {
 
 func (x *ReadUsageRequest) Reset() {
 	*x = ReadUsageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -478,7 +697,7 @@ func (x *ReadUsageRequest) String() string {
 func (*ReadUsageRequest) ProtoMessage() {}
 
 func (x *ReadUsageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[7]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -491,7 +710,7 @@ func (x *ReadUsageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadUsageRequest.ProtoReflect.Descriptor instead.
 func (*ReadUsageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{7}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ReadUsageRequest) GetPlaces() []*StoragePlace {
@@ -514,7 +733,7 @@ type StoragePlace struct {
 
 func (x *StoragePlace) Reset() {
 	*x = StoragePlace{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -526,7 +745,7 @@ func (x *StoragePlace) String() string {
 func (*StoragePlace) ProtoMessage() {}
 
 func (x *StoragePlace) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[8]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -539,7 +758,7 @@ func (x *StoragePlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StoragePlace.ProtoReflect.Descriptor instead.
 func (*StoragePlace) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{8}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *StoragePlace) GetPool() string {
@@ -573,7 +792,7 @@ type ReadUsageResponse struct {
 
 func (x *ReadUsageResponse) Reset() {
 	*x = ReadUsageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -585,7 +804,7 @@ func (x *ReadUsageResponse) String() string {
 func (*ReadUsageResponse) ProtoMessage() {}
 
 func (x *ReadUsageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[9]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -598,7 +817,7 @@ func (x *ReadUsageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadUsageResponse.ProtoReflect.Descriptor instead.
 func (*ReadUsageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{9}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ReadUsageResponse) GetReadings() []*UsageReading {
@@ -626,7 +845,7 @@ type UsageReading struct {
 
 func (x *UsageReading) Reset() {
 	*x = UsageReading{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -638,7 +857,7 @@ func (x *UsageReading) String() string {
 func (*UsageReading) ProtoMessage() {}
 
 func (x *UsageReading) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[10]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -651,7 +870,7 @@ func (x *UsageReading) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UsageReading.ProtoReflect.Descriptor instead.
 func (*UsageReading) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{10}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *UsageReading) GetKnown() bool {
@@ -702,7 +921,7 @@ type AddStorageRequest struct {
 
 func (x *AddStorageRequest) Reset() {
 	*x = AddStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -714,7 +933,7 @@ func (x *AddStorageRequest) String() string {
 func (*AddStorageRequest) ProtoMessage() {}
 
 func (x *AddStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[11]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -727,7 +946,7 @@ func (x *AddStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddStorageRequest.ProtoReflect.Descriptor instead.
 func (*AddStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{11}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *AddStorageRequest) GetPool() string {
@@ -804,7 +1023,7 @@ type AddStorageResponse struct {
 
 func (x *AddStorageResponse) Reset() {
 	*x = AddStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -816,7 +1035,7 @@ func (x *AddStorageResponse) String() string {
 func (*AddStorageResponse) ProtoMessage() {}
 
 func (x *AddStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[12]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -829,7 +1048,7 @@ func (x *AddStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddStorageResponse.ProtoReflect.Descriptor instead.
 func (*AddStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{12}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *AddStorageResponse) GetUnchanged() bool {
@@ -851,7 +1070,7 @@ type RemoveStorageRequest struct {
 
 func (x *RemoveStorageRequest) Reset() {
 	*x = RemoveStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -863,7 +1082,7 @@ func (x *RemoveStorageRequest) String() string {
 func (*RemoveStorageRequest) ProtoMessage() {}
 
 func (x *RemoveStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[13]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -876,7 +1095,7 @@ func (x *RemoveStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStorageRequest.ProtoReflect.Descriptor instead.
 func (*RemoveStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{13}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *RemoveStorageRequest) GetPool() string {
@@ -902,7 +1121,7 @@ type RemoveStorageResponse struct {
 
 func (x *RemoveStorageResponse) Reset() {
 	*x = RemoveStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -914,7 +1133,7 @@ func (x *RemoveStorageResponse) String() string {
 func (*RemoveStorageResponse) ProtoMessage() {}
 
 func (x *RemoveStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[14]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -927,7 +1146,7 @@ func (x *RemoveStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveStorageResponse.ProtoReflect.Descriptor instead.
 func (*RemoveStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{14}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{17}
 }
 
 // ReplaceStorageRequest names a pool of the node.
@@ -943,7 +1162,7 @@ type ReplaceStorageRequest struct {
 
 func (x *ReplaceStorageRequest) Reset() {
 	*x = ReplaceStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -955,7 +1174,7 @@ func (x *ReplaceStorageRequest) String() string {
 func (*ReplaceStorageRequest) ProtoMessage() {}
 
 func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[15]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -968,7 +1187,7 @@ func (x *ReplaceStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{15}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ReplaceStorageRequest) GetPool() string {
@@ -994,7 +1213,7 @@ type ReplaceStorageResponse struct {
 
 func (x *ReplaceStorageResponse) Reset() {
 	*x = ReplaceStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1006,7 +1225,7 @@ func (x *ReplaceStorageResponse) String() string {
 func (*ReplaceStorageResponse) ProtoMessage() {}
 
 func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[16]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1019,7 +1238,7 @@ func (x *ReplaceStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceStorageResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{16}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{19}
 }
 
 // SurveyStorageRequest names a pool of the node.
@@ -1039,7 +1258,7 @@ type SurveyStorageRequest struct {
 
 func (x *SurveyStorageRequest) Reset() {
 	*x = SurveyStorageRequest{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1051,7 +1270,7 @@ func (x *SurveyStorageRequest) String() string {
 func (*SurveyStorageRequest) ProtoMessage() {}
 
 func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[17]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1064,7 +1283,7 @@ func (x *SurveyStorageRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageRequest.ProtoReflect.Descriptor instead.
 func (*SurveyStorageRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{17}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SurveyStorageRequest) GetPool() string {
@@ -1110,7 +1329,7 @@ type SurveyStorageResponse struct {
 
 func (x *SurveyStorageResponse) Reset() {
 	*x = SurveyStorageResponse{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1122,7 +1341,7 @@ func (x *SurveyStorageResponse) String() string {
 func (*SurveyStorageResponse) ProtoMessage() {}
 
 func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[18]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1135,7 +1354,7 @@ func (x *SurveyStorageResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyStorageResponse.ProtoReflect.Descriptor instead.
 func (*SurveyStorageResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{18}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *SurveyStorageResponse) GetObjects() []*ForeignObject {
@@ -1182,7 +1401,7 @@ type ForeignObject struct {
 
 func (x *ForeignObject) Reset() {
 	*x = ForeignObject{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1194,7 +1413,7 @@ func (x *ForeignObject) String() string {
 func (*ForeignObject) ProtoMessage() {}
 
 func (x *ForeignObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[19]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1207,7 +1426,7 @@ func (x *ForeignObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForeignObject.ProtoReflect.Descriptor instead.
 func (*ForeignObject) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{19}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ForeignObject) GetName() string {
@@ -1283,7 +1502,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1295,7 +1514,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[20]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1308,7 +1527,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{20}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Orphan) GetEpoch() uint64 {
@@ -1382,7 +1601,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1394,7 +1613,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[21]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1407,7 +1626,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{21}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -1467,7 +1686,7 @@ type OrphanSnapshot struct {
 
 func (x *OrphanSnapshot) Reset() {
 	*x = OrphanSnapshot{}
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1479,7 +1698,7 @@ func (x *OrphanSnapshot) String() string {
 func (*OrphanSnapshot) ProtoMessage() {}
 
 func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_peer_v1_pool_proto_msgTypes[22]
+	mi := &file_cairn_peer_v1_pool_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1492,7 +1711,7 @@ func (x *OrphanSnapshot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OrphanSnapshot.ProtoReflect.Descriptor instead.
 func (*OrphanSnapshot) Descriptor() ([]byte, []int) {
-	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{22}
+	return file_cairn_peer_v1_pool_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *OrphanSnapshot) GetId() string {
@@ -1520,7 +1739,22 @@ var File_cairn_peer_v1_pool_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\n" +
-	"\x18cairn/peer/v1/pool.proto\x12\rcairn.peer.v1\"]\n" +
+	"\x18cairn/peer/v1/pool.proto\x12\rcairn.peer.v1\"\x83\x01\n" +
+	"\x15QueryOpenFilesRequest\x12\x14\n" +
+	"\x05share\x18\x01 \x01(\tR\x05share\x12\x16\n" +
+	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
+	"\x04path\x18\x03 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x04 \x01(\tR\x04user\x12\x14\n" +
+	"\x05close\x18\x05 \x01(\bR\x05close\"]\n" +
+	"\x16QueryOpenFilesResponse\x12-\n" +
+	"\x05files\x18\x01 \x03(\v2\x17.cairn.peer.v1.OpenFileR\x05files\x12\x14\n" +
+	"\x05total\x18\x02 \x01(\x05R\x05total\"\x83\x01\n" +
+	"\bOpenFile\x12\x12\n" +
+	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\tR\x04user\x12\x16\n" +
+	"\x06client\x18\x03 \x01(\tR\x06client\x12\x1a\n" +
+	"\bwritable\x18\x04 \x01(\bR\bwritable\x12\x1b\n" +
+	"\topened_at\x18\x05 \x01(\x03R\bopenedAt\"]\n" +
 	"\x13ReadActivityRequest\x12\x1a\n" +
 	"\bprojects\x18\x01 \x03(\tR\bprojects\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x14\n" +
@@ -1622,7 +1856,7 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x0eOrphanSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x0e\n" +
 	"\x02at\x18\x02 \x01(\x03R\x02at\x12\x1a\n" +
-	"\binternal\x18\x03 \x01(\bR\binternal2\xf9\x04\n" +
+	"\binternal\x18\x03 \x01(\bR\binternal2\xd8\x05\n" +
 	"\x0eStorageService\x12]\n" +
 	"\x0eReplaceStorage\x12$.cairn.peer.v1.ReplaceStorageRequest\x1a%.cairn.peer.v1.ReplaceStorageResponse\x12Q\n" +
 	"\n" +
@@ -1631,7 +1865,8 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\rSurveyStorage\x12#.cairn.peer.v1.SurveyStorageRequest\x1a$.cairn.peer.v1.SurveyStorageResponse\x12N\n" +
 	"\tReadUsage\x12\x1f.cairn.peer.v1.ReadUsageRequest\x1a .cairn.peer.v1.ReadUsageResponse\x12T\n" +
 	"\vReadHistory\x12!.cairn.peer.v1.ReadHistoryRequest\x1a\".cairn.peer.v1.ReadHistoryResponse\x12W\n" +
-	"\fReadActivity\x12\".cairn.peer.v1.ReadActivityRequest\x1a#.cairn.peer.v1.ReadActivityResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
+	"\fReadActivity\x12\".cairn.peer.v1.ReadActivityRequest\x1a#.cairn.peer.v1.ReadActivityResponse\x12]\n" +
+	"\x0eQueryOpenFiles\x12$.cairn.peer.v1.QueryOpenFilesRequest\x1a%.cairn.peer.v1.QueryOpenFilesResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_cairn_peer_v1_pool_proto_rawDescOnce sync.Once
@@ -1645,62 +1880,68 @@ func file_cairn_peer_v1_pool_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_pool_proto_rawDescData
 }
 
-var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 23)
+var file_cairn_peer_v1_pool_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_cairn_peer_v1_pool_proto_goTypes = []any{
-	(*ReadActivityRequest)(nil),    // 0: cairn.peer.v1.ReadActivityRequest
-	(*ReadActivityResponse)(nil),   // 1: cairn.peer.v1.ReadActivityResponse
-	(*Activity)(nil),               // 2: cairn.peer.v1.Activity
-	(*Rates)(nil),                  // 3: cairn.peer.v1.Rates
-	(*ReadHistoryRequest)(nil),     // 4: cairn.peer.v1.ReadHistoryRequest
-	(*ReadHistoryResponse)(nil),    // 5: cairn.peer.v1.ReadHistoryResponse
-	(*HistorySeries)(nil),          // 6: cairn.peer.v1.HistorySeries
-	(*ReadUsageRequest)(nil),       // 7: cairn.peer.v1.ReadUsageRequest
-	(*StoragePlace)(nil),           // 8: cairn.peer.v1.StoragePlace
-	(*ReadUsageResponse)(nil),      // 9: cairn.peer.v1.ReadUsageResponse
-	(*UsageReading)(nil),           // 10: cairn.peer.v1.UsageReading
-	(*AddStorageRequest)(nil),      // 11: cairn.peer.v1.AddStorageRequest
-	(*AddStorageResponse)(nil),     // 12: cairn.peer.v1.AddStorageResponse
-	(*RemoveStorageRequest)(nil),   // 13: cairn.peer.v1.RemoveStorageRequest
-	(*RemoveStorageResponse)(nil),  // 14: cairn.peer.v1.RemoveStorageResponse
-	(*ReplaceStorageRequest)(nil),  // 15: cairn.peer.v1.ReplaceStorageRequest
-	(*ReplaceStorageResponse)(nil), // 16: cairn.peer.v1.ReplaceStorageResponse
-	(*SurveyStorageRequest)(nil),   // 17: cairn.peer.v1.SurveyStorageRequest
-	(*SurveyStorageResponse)(nil),  // 18: cairn.peer.v1.SurveyStorageResponse
-	(*ForeignObject)(nil),          // 19: cairn.peer.v1.ForeignObject
-	(*Orphan)(nil),                 // 20: cairn.peer.v1.Orphan
-	(*ReplicaHistory)(nil),         // 21: cairn.peer.v1.ReplicaHistory
-	(*OrphanSnapshot)(nil),         // 22: cairn.peer.v1.OrphanSnapshot
+	(*QueryOpenFilesRequest)(nil),  // 0: cairn.peer.v1.QueryOpenFilesRequest
+	(*QueryOpenFilesResponse)(nil), // 1: cairn.peer.v1.QueryOpenFilesResponse
+	(*OpenFile)(nil),               // 2: cairn.peer.v1.OpenFile
+	(*ReadActivityRequest)(nil),    // 3: cairn.peer.v1.ReadActivityRequest
+	(*ReadActivityResponse)(nil),   // 4: cairn.peer.v1.ReadActivityResponse
+	(*Activity)(nil),               // 5: cairn.peer.v1.Activity
+	(*Rates)(nil),                  // 6: cairn.peer.v1.Rates
+	(*ReadHistoryRequest)(nil),     // 7: cairn.peer.v1.ReadHistoryRequest
+	(*ReadHistoryResponse)(nil),    // 8: cairn.peer.v1.ReadHistoryResponse
+	(*HistorySeries)(nil),          // 9: cairn.peer.v1.HistorySeries
+	(*ReadUsageRequest)(nil),       // 10: cairn.peer.v1.ReadUsageRequest
+	(*StoragePlace)(nil),           // 11: cairn.peer.v1.StoragePlace
+	(*ReadUsageResponse)(nil),      // 12: cairn.peer.v1.ReadUsageResponse
+	(*UsageReading)(nil),           // 13: cairn.peer.v1.UsageReading
+	(*AddStorageRequest)(nil),      // 14: cairn.peer.v1.AddStorageRequest
+	(*AddStorageResponse)(nil),     // 15: cairn.peer.v1.AddStorageResponse
+	(*RemoveStorageRequest)(nil),   // 16: cairn.peer.v1.RemoveStorageRequest
+	(*RemoveStorageResponse)(nil),  // 17: cairn.peer.v1.RemoveStorageResponse
+	(*ReplaceStorageRequest)(nil),  // 18: cairn.peer.v1.ReplaceStorageRequest
+	(*ReplaceStorageResponse)(nil), // 19: cairn.peer.v1.ReplaceStorageResponse
+	(*SurveyStorageRequest)(nil),   // 20: cairn.peer.v1.SurveyStorageRequest
+	(*SurveyStorageResponse)(nil),  // 21: cairn.peer.v1.SurveyStorageResponse
+	(*ForeignObject)(nil),          // 22: cairn.peer.v1.ForeignObject
+	(*Orphan)(nil),                 // 23: cairn.peer.v1.Orphan
+	(*ReplicaHistory)(nil),         // 24: cairn.peer.v1.ReplicaHistory
+	(*OrphanSnapshot)(nil),         // 25: cairn.peer.v1.OrphanSnapshot
 }
 var file_cairn_peer_v1_pool_proto_depIdxs = []int32{
-	3,  // 0: cairn.peer.v1.ReadActivityResponse.total:type_name -> cairn.peer.v1.Rates
-	2,  // 1: cairn.peer.v1.ReadActivityResponse.shares:type_name -> cairn.peer.v1.Activity
-	3,  // 2: cairn.peer.v1.Activity.rates:type_name -> cairn.peer.v1.Rates
-	6,  // 3: cairn.peer.v1.ReadHistoryResponse.series:type_name -> cairn.peer.v1.HistorySeries
-	8,  // 4: cairn.peer.v1.ReadUsageRequest.places:type_name -> cairn.peer.v1.StoragePlace
-	10, // 5: cairn.peer.v1.ReadUsageResponse.readings:type_name -> cairn.peer.v1.UsageReading
-	19, // 6: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
-	20, // 7: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
-	22, // 8: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
-	21, // 9: cairn.peer.v1.Orphan.history:type_name -> cairn.peer.v1.ReplicaHistory
-	15, // 10: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
-	11, // 11: cairn.peer.v1.StorageService.AddStorage:input_type -> cairn.peer.v1.AddStorageRequest
-	13, // 12: cairn.peer.v1.StorageService.RemoveStorage:input_type -> cairn.peer.v1.RemoveStorageRequest
-	17, // 13: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
-	7,  // 14: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
-	4,  // 15: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
-	0,  // 16: cairn.peer.v1.StorageService.ReadActivity:input_type -> cairn.peer.v1.ReadActivityRequest
-	16, // 17: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
-	12, // 18: cairn.peer.v1.StorageService.AddStorage:output_type -> cairn.peer.v1.AddStorageResponse
-	14, // 19: cairn.peer.v1.StorageService.RemoveStorage:output_type -> cairn.peer.v1.RemoveStorageResponse
-	18, // 20: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
-	9,  // 21: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
-	5,  // 22: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
-	1,  // 23: cairn.peer.v1.StorageService.ReadActivity:output_type -> cairn.peer.v1.ReadActivityResponse
-	17, // [17:24] is the sub-list for method output_type
-	10, // [10:17] is the sub-list for method input_type
-	10, // [10:10] is the sub-list for extension type_name
-	10, // [10:10] is the sub-list for extension extendee
-	0,  // [0:10] is the sub-list for field type_name
+	2,  // 0: cairn.peer.v1.QueryOpenFilesResponse.files:type_name -> cairn.peer.v1.OpenFile
+	6,  // 1: cairn.peer.v1.ReadActivityResponse.total:type_name -> cairn.peer.v1.Rates
+	5,  // 2: cairn.peer.v1.ReadActivityResponse.shares:type_name -> cairn.peer.v1.Activity
+	6,  // 3: cairn.peer.v1.Activity.rates:type_name -> cairn.peer.v1.Rates
+	9,  // 4: cairn.peer.v1.ReadHistoryResponse.series:type_name -> cairn.peer.v1.HistorySeries
+	11, // 5: cairn.peer.v1.ReadUsageRequest.places:type_name -> cairn.peer.v1.StoragePlace
+	13, // 6: cairn.peer.v1.ReadUsageResponse.readings:type_name -> cairn.peer.v1.UsageReading
+	22, // 7: cairn.peer.v1.SurveyStorageResponse.objects:type_name -> cairn.peer.v1.ForeignObject
+	23, // 8: cairn.peer.v1.ForeignObject.orphan:type_name -> cairn.peer.v1.Orphan
+	25, // 9: cairn.peer.v1.Orphan.snapshots:type_name -> cairn.peer.v1.OrphanSnapshot
+	24, // 10: cairn.peer.v1.Orphan.history:type_name -> cairn.peer.v1.ReplicaHistory
+	18, // 11: cairn.peer.v1.StorageService.ReplaceStorage:input_type -> cairn.peer.v1.ReplaceStorageRequest
+	14, // 12: cairn.peer.v1.StorageService.AddStorage:input_type -> cairn.peer.v1.AddStorageRequest
+	16, // 13: cairn.peer.v1.StorageService.RemoveStorage:input_type -> cairn.peer.v1.RemoveStorageRequest
+	20, // 14: cairn.peer.v1.StorageService.SurveyStorage:input_type -> cairn.peer.v1.SurveyStorageRequest
+	10, // 15: cairn.peer.v1.StorageService.ReadUsage:input_type -> cairn.peer.v1.ReadUsageRequest
+	7,  // 16: cairn.peer.v1.StorageService.ReadHistory:input_type -> cairn.peer.v1.ReadHistoryRequest
+	3,  // 17: cairn.peer.v1.StorageService.ReadActivity:input_type -> cairn.peer.v1.ReadActivityRequest
+	0,  // 18: cairn.peer.v1.StorageService.QueryOpenFiles:input_type -> cairn.peer.v1.QueryOpenFilesRequest
+	19, // 19: cairn.peer.v1.StorageService.ReplaceStorage:output_type -> cairn.peer.v1.ReplaceStorageResponse
+	15, // 20: cairn.peer.v1.StorageService.AddStorage:output_type -> cairn.peer.v1.AddStorageResponse
+	17, // 21: cairn.peer.v1.StorageService.RemoveStorage:output_type -> cairn.peer.v1.RemoveStorageResponse
+	21, // 22: cairn.peer.v1.StorageService.SurveyStorage:output_type -> cairn.peer.v1.SurveyStorageResponse
+	12, // 23: cairn.peer.v1.StorageService.ReadUsage:output_type -> cairn.peer.v1.ReadUsageResponse
+	8,  // 24: cairn.peer.v1.StorageService.ReadHistory:output_type -> cairn.peer.v1.ReadHistoryResponse
+	4,  // 25: cairn.peer.v1.StorageService.ReadActivity:output_type -> cairn.peer.v1.ReadActivityResponse
+	1,  // 26: cairn.peer.v1.StorageService.QueryOpenFiles:output_type -> cairn.peer.v1.QueryOpenFilesResponse
+	19, // [19:27] is the sub-list for method output_type
+	11, // [11:19] is the sub-list for method input_type
+	11, // [11:11] is the sub-list for extension type_name
+	11, // [11:11] is the sub-list for extension extendee
+	0,  // [0:11] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_pool_proto_init() }
@@ -1714,7 +1955,7 @@ func file_cairn_peer_v1_pool_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_pool_proto_rawDesc), len(file_cairn_peer_v1_pool_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   23,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -26,6 +26,7 @@ const (
 	StorageService_ReadUsage_FullMethodName      = "/cairn.peer.v1.StorageService/ReadUsage"
 	StorageService_ReadHistory_FullMethodName    = "/cairn.peer.v1.StorageService/ReadHistory"
 	StorageService_ReadActivity_FullMethodName   = "/cairn.peer.v1.StorageService/ReadActivity"
+	StorageService_QueryOpenFiles_FullMethodName = "/cairn.peer.v1.StorageService/QueryOpenFiles"
 )
 
 // StorageServiceClient is the client API for StorageService service.
@@ -48,6 +49,8 @@ type StorageServiceClient interface {
 	ReadHistory(ctx context.Context, in *ReadHistoryRequest, opts ...grpc.CallOption) (*ReadHistoryResponse, error)
 	// ReadActivity returns the current I/O rates and the cached space usage of the node's replicas.
 	ReadActivity(ctx context.Context, in *ReadActivityRequest, opts ...grpc.CallOption) (*ReadActivityResponse, error)
+	// QueryOpenFiles lists or closes the open files of an SMB share that the node serves.
+	QueryOpenFiles(ctx context.Context, in *QueryOpenFilesRequest, opts ...grpc.CallOption) (*QueryOpenFilesResponse, error)
 }
 
 type storageServiceClient struct {
@@ -128,6 +131,16 @@ func (c *storageServiceClient) ReadActivity(ctx context.Context, in *ReadActivit
 	return out, nil
 }
 
+func (c *storageServiceClient) QueryOpenFiles(ctx context.Context, in *QueryOpenFilesRequest, opts ...grpc.CallOption) (*QueryOpenFilesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(QueryOpenFilesResponse)
+	err := c.cc.Invoke(ctx, StorageService_QueryOpenFiles_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // StorageServiceServer is the server API for StorageService service.
 // All implementations must embed UnimplementedStorageServiceServer
 // for forward compatibility.
@@ -148,6 +161,8 @@ type StorageServiceServer interface {
 	ReadHistory(context.Context, *ReadHistoryRequest) (*ReadHistoryResponse, error)
 	// ReadActivity returns the current I/O rates and the cached space usage of the node's replicas.
 	ReadActivity(context.Context, *ReadActivityRequest) (*ReadActivityResponse, error)
+	// QueryOpenFiles lists or closes the open files of an SMB share that the node serves.
+	QueryOpenFiles(context.Context, *QueryOpenFilesRequest) (*QueryOpenFilesResponse, error)
 	mustEmbedUnimplementedStorageServiceServer()
 }
 
@@ -178,6 +193,9 @@ func (UnimplementedStorageServiceServer) ReadHistory(context.Context, *ReadHisto
 }
 func (UnimplementedStorageServiceServer) ReadActivity(context.Context, *ReadActivityRequest) (*ReadActivityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ReadActivity not implemented")
+}
+func (UnimplementedStorageServiceServer) QueryOpenFiles(context.Context, *QueryOpenFilesRequest) (*QueryOpenFilesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method QueryOpenFiles not implemented")
 }
 func (UnimplementedStorageServiceServer) mustEmbedUnimplementedStorageServiceServer() {}
 func (UnimplementedStorageServiceServer) testEmbeddedByValue()                        {}
@@ -326,6 +344,24 @@ func _StorageService_ReadActivity_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _StorageService_QueryOpenFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(QueryOpenFilesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(StorageServiceServer).QueryOpenFiles(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: StorageService_QueryOpenFiles_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(StorageServiceServer).QueryOpenFiles(ctx, req.(*QueryOpenFilesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // StorageService_ServiceDesc is the grpc.ServiceDesc for StorageService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -360,6 +396,10 @@ var StorageService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ReadActivity",
 			Handler:    _StorageService_ReadActivity_Handler,
+		},
+		{
+			MethodName: "QueryOpenFiles",
+			Handler:    _StorageService_QueryOpenFiles_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
