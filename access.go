@@ -35,6 +35,12 @@ type AccessRule struct {
 	IncomingOrder uint64 `json:",omitempty" since:"11"`
 	// Machine tells hosts with the same name apart. It is empty unless the host has reported it.
 	Machine string `json:",omitempty" since:"11"`
+	// Account is the user whose password opens the rule's login. Such a rule has no Secret.
+	Account string `json:",omitempty" since:"11"`
+	// NTHash is the sealed NT hash of that password; empty if the user has no password.
+	NTHash string `json:",omitempty" since:"11"`
+	// IsSuspended is set while that user is disabled, or has no password or no role in the project.
+	IsSuspended bool `json:",omitempty" since:"11"`
 }
 
 // IsIncoming reports whether the host must take the volume over before it can write.

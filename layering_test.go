@@ -79,7 +79,7 @@ var layers = map[string][]string{
 	"drivers/iscsi/iscsitest":                     {"", "drivers", "drivers/tool"},
 	"drivers/lio":                                 {"", "drivers", "drivers/iscsi"},
 	"drivers/tgt":                                 {"", "drivers", "drivers/iscsi", "drivers/tool"},
-	"drivers/samba":                               {"", "drivers", "drivers/fence", "drivers/tool", "drivers/record"},
+	"drivers/samba":                               {"", "drivers", "drivers/fence", "drivers/tool", "drivers/record", "internal/seal"},
 	"drivers/samba/smbtest":                       {"", "drivers/samba"},
 	"drivers/ganesha":                             {"", "drivers", "drivers/calls", "drivers/tool", "drivers/record", "drivers/nfs/compound", "internal/rawnet"},
 	"replication":                                 {"", "fsm", "actors", "internal/block/mirror", "internal/block/space", "rpc"},

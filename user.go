@@ -31,6 +31,9 @@ type Account struct {
 	Password       string // Argon2id hash in PHC format; empty if the user has no password.
 	// Generation is part of every session of the user. Changing it ends them all.
 	Generation uint64
+	// NTHash is the sealed NT hash of the password, for the user's first SMB rule in a project. It
+	// is empty for administrators and operators, and if the cluster had no SMB at the time.
+	NTHash string `since:"11"`
 }
 
 // DisplayName returns the name with which the user logs in.

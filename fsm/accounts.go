@@ -27,6 +27,10 @@ type UpdateAccount struct {
 	Disabled                                  *bool
 	// OldPassword, if set, is the hash that the requester has proved to know.
 	OldPassword string
+	// NTHash is the sealed NT hash of Password. It may be empty if no SMB login needs it.
+	NTHash string `since:"11"`
+	// JoinProjects are the projects in which the SMB login with the user's name gets the password.
+	JoinProjects []cairn.ProjectID `since:"11"`
 }
 
 // RevokeSession records that a session has ended early, and removes the expired records.
@@ -91,6 +95,9 @@ func (c *UpdateAccount) apply(tx *Tx) (string, error) {
 	setIfNotNil(&account.DefaultProject, c.DefaultProject)
 	setIfNotNil(&account.Disabled, c.Disabled)
 	setIfNotNil(&account.Password, c.Password)
+	if c.Password != nil && !tx.isPrivileged(old) {
+		account.NTHash = c.NTHash
+	}
 	event := "user.updated"
 	switch {
 	case account.Disabled && !old.Account.Disabled:
@@ -100,12 +107,12 @@ func (c *UpdateAccount) apply(tx *Tx) (string, error) {
 		account.Generation, event = tx.index, "user.updated/disabled"
 	case account.Password != old.Account.Password:
 		account.Generation, event = tx.index, "user.updated/password"
-	case row == *old:
+	case row == *old && len(c.JoinProjects) == 0:
 		return c.User, nil
 	}
 	putRow(tx, tx.users, &row)
 	tx.emitEvent(event, row.Project, userRef(c.User), c.User)
-	return c.User, nil
+	return c.User, c.updateLogins(tx)
 }
 
 func (tx *Tx) checkUserDisplayName(user, displayName string) error {

@@ -41,6 +41,7 @@ func (c *AssignRole) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.grants, cairn.NewGrant(c.User, c.Project, append(roles, c.Role)))
 	tx.emitAssignmentEvent("user.granted", c)
+	tx.applyAccountState(c.User)
 	return c.User, nil
 }
 
@@ -63,6 +64,7 @@ func (c *UnassignRole) apply(tx *Tx) (string, error) {
 		}
 	}
 	tx.emitAssignmentEvent("user.revoked", (*AssignRole)(c))
+	tx.applyAccountState(c.User)
 	return c.User, nil
 }
 

@@ -55,6 +55,7 @@ func (c *GrantRole) apply(tx *Tx) (string, error) {
 		putRow(tx, tx.grants, &row)
 	}
 	tx.emitEvent("user.granted", row.Project, cairn.Ref{Kind: cairn.KindUser, Name: row.User}, row.User, row.Role, row.Project)
+	tx.applyAccountState(row.User)
 	return row.User, nil
 }
 
@@ -82,6 +83,7 @@ func (c *RevokeRole) apply(tx *Tx) (string, error) {
 		tx.removeProjectTokens(c.User, c.Project)
 	}
 	tx.emitEvent("user.revoked", c.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.User}, c.User, c.Project)
+	tx.applyAccountState(c.User)
 	return c.User, nil
 }
 

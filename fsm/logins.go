@@ -66,7 +66,7 @@ func (v *View) rulesOfUnsuffixedLogin(owner string) iter.Seq[*cairn.AccessRule] 
 }
 
 // fillRuleLoginAndPassword sets the user's login in a rule that is being granted. If the user
-// already has a password, the rule gets that password instead of its own.
+// already has a password, in another rule or in an account, the rule gets it instead of its own.
 func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.AccessRule) {
 	if !hasLogin(row) {
 		return
@@ -76,13 +76,16 @@ func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.Acces
 	}
 	for other := range tx.rulesOfUnsuffixedLogin(loginWithoutSuffix(row)) {
 		if other.ID != row.ID {
-			row.Secret = other.Secret
+			row.Secret, row.Account, row.NTHash, row.IsSuspended = other.Secret, other.Account, other.NTHash, other.IsSuspended
 			return
 		}
 	}
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasLoginOfOtherProject(own) {
 		// Revoke the old rules, because the login gets a new password.
 		tx.denyLoginOnTransferredShares(project, row.Who)
+		if user := tx.accountForNewLogin(project, row.Who); user != nil {
+			tx.joinRule(row, project, user, user.Account.NTHash)
+		}
 	}
 }
 

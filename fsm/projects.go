@@ -72,6 +72,9 @@ func (c *UpdateProject) apply(tx *Tx) (string, error) {
 	putRow(tx, tx.projects, &row)
 	tx.emitProjectEvent("project.updated", c.ID)
 	tx.emitBackupPlanEvent(c.ID, projectRef(c.ID), old.Backups, row.Backups)
+	if row.Disabled != old.Disabled {
+		tx.updateSuspensions("")
+	}
 	return string(c.ID), nil
 }
 
@@ -107,6 +110,7 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 	removeRow(tx, tx.projects, string(c.ID))
 	putRow(tx, tx.tombstones, &tombstone{cairn.KindProject, string(c.ID)})
 	tx.emitProjectEvent("project.deleted", c.ID)
+	tx.updateSuspensions("")
 	return string(c.ID), nil
 }
 

@@ -152,6 +152,7 @@ const (
 	rulesByFoldedLogin    = 2
 	rulesByUID            = 3
 	rulesNotActive        = 4
+	rulesByAccount        = 5
 	tasksByProject        = 0
 	tasksByID             = 1
 	tasksByParent         = 2
@@ -278,10 +279,11 @@ func newShareTables() shareTables {
 			func(r *cairn.AccessRule) string {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
-			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive),
+			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive,
+			accountIndexKey),
 			taskOwnerKey(func(r *cairn.AccessRule) string { return string(r.Share) }),
 			projectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
-				return len(r.Who) + len(r.Initiator) + pairBytes(r.Metadata) + pairBytes(r.Annotations)
+				return len(r.Who) + len(r.Initiator) + len(r.Account) + len(r.NTHash) + pairBytes(r.Metadata) + pairBytes(r.Annotations)
 			})),
 		tasks: newTable(TableTasks, func(t *cairn.Task) string { return string(t.Share) }, indexedBy(
 			func(t *cairn.Task) string { return string(t.Project) + "\x00" + string(t.Share) + "\x00" },

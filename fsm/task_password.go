@@ -48,6 +48,8 @@ func (c *ResetPassword) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: is being deleted", share.Ref())
 	case rule.Kind != cairn.AccessUser:
 		return "", wrapf(cairn.ErrInvalid, "%s: %s %s has no password", share.Ref(), rule.Kind, rule.Who)
+	case rule.Account != "":
+		return "", JoinedLoginError(rule.Who, rule.Account)
 	case !isValidSecret(c.Secret):
 		return "", wrapf(cairn.ErrInvalid, "%s: a new password needs a secret", share.Ref())
 	}

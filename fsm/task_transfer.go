@@ -181,10 +181,10 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 		// Give the rule a login of the new project. A share that returns to its login's project
 		// keeps that login.
 		if tx.hasLoginOfOtherProject(&row) {
-			next.Secret = fresh[row.Who]
+			next.Secret, next.Account, next.NTHash, next.IsSuspended = fresh[row.Who], "", "", false
 			tx.fillRuleLoginAndPassword(s.Project, &next)
 		}
-		if isValidSecret(next.Secret) {
+		if isValidSecret(next.Secret) || next.Account != "" {
 			tx.applyChangedCredentials(&next)
 			continue
 		}

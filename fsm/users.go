@@ -78,6 +78,7 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 		tx.removeRevocations(c.Name)
 		putRow(tx, tx.tombstones, &tombstone{cairn.KindUser, c.Name})
 	}
+	tx.denyJoinedRules(c.Name)
 	removeRow(tx, tx.users, c.Name)
 	tx.emitEvent("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
 	return c.Name, nil

@@ -103,13 +103,23 @@ var verbs = map[string]func(*story, *args) Command{
 		return &RevokeRole{a.positionalArg(0), cairn.ProjectID(a.positionalArg(1))}
 	},
 	"create-account": func(_ *story, a *args) Command {
-		return &CreateAccount{cairn.Account{DisplayName: a.positionalArg(0)}, a.takeValue("fallback", "random")}
+		return &CreateAccount{cairn.Account{DisplayName: a.positionalArg(0), NTHash: a.takeValue("nt", "")}, a.takeValue("fallback", "random")}
 	},
 	"update-account": func(_ *story, a *args) Command {
 		return &UpdateAccount{
 			User: a.positionalArg(0), DisplayName: new(a.takeValue("name", a.positionalArg(0))), Disabled: new(a.hasFlag("disabled")),
 			Password: new(a.takeValue("password", "")), OldPassword: a.takeValue("old", ""),
 		}
+	},
+	"disable-account": func(_ *story, a *args) Command {
+		return &UpdateAccount{User: a.positionalArg(0), Disabled: new(!a.hasFlag("undo"))}
+	},
+	"set-password": func(_ *story, a *args) Command {
+		c := &UpdateAccount{User: a.positionalArg(0), Password: new(a.positionalArg(1)), NTHash: a.takeValue("nt", "")}
+		if project := a.takeValue("join", ""); project != "" {
+			c.JoinProjects = []cairn.ProjectID{cairn.ProjectID(project)}
+		}
+		return c
 	},
 	"assign": func(_ *story, a *args) Command {
 		return &AssignRole{a.positionalArg(0), cairn.ProjectID(a.takeValue("project", "")), cairn.UserRole(a.positionalArg(1))}

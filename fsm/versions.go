@@ -108,6 +108,7 @@ const (
 
 	OpenFilesVersion      = 11 // nodes list and close the open files of SMB shares
 	DataSectorSizeVersion = 11 // a restore or an import can choose the sector size of its volume
+	JoinedLoginsVersion   = 11 // an SMB login can have the password of a user
 	failingStandbyVersion = 11 // a share enters the recycle bin although a standby has a fault
 	jointAdmissionVersion = 11 // a new snapshot waits for all mirrors that one command admits
 )

@@ -45,7 +45,7 @@ func TestManageProjectsAndUsers(t *testing.T) {
 		{line: "user show ann", stdout: `ROLES +reader of shop\nPASSWORD`},
 
 		{line: "user create cy --role member --project shop --out $DIR/cy", stderr: "^give "},
-		{line: "user disable cy", stderr: "^logins to shares"},
+		{line: "user disable cy"},
 		{user: "cy", line: "share list", code: 1, stderr: "disabled"},
 		{line: "user enable cy"},
 		{line: "project set shop --disabled", stdout: `shop +disabled +web`},

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -42,6 +43,9 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		n.mustRun(nil, "repository", "add", "nas", "/mnt/nas", "--password-file", "/mnt/password")
 		smbclient := n.createSMBShare()
 		n.mustSucceed(smbclient("put /mnt/password file"))
+		// A user who gets her first rule after the rebuild, with the password from before it.
+		n.mustSucceed(os.WriteFile("/mnt/ann", []byte("her own password"), 0o600))
+		n.mustRun(nil, "user", "add", "annie", "--project", "default", "--role", "reader", "--password-file", "/mnt/ann")
 		docs, solo, unsaved := n.createReplicatedShare("docs", 2), n.createShare("solo", "100MiB"), n.createShare("unsaved", "100MiB")
 		docs.writeFile("file", "docs")
 		n.putFile(solo, "file", []byte("solo"))
@@ -79,6 +83,10 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 			got, _ := os.ReadFile("/mnt/back")
 			return string(got) == "secret\n", err
 		})
+		var team cairnv1.Share
+		n.mustRun(nil, "access", "allow", "team", "user", "annie", "rw")
+		n.mustRun(&team, "share", "show", "team")
+		office{n.cluster}.awaitLogin(cairn.ExportLocation{URL: team.GetLocations()[0].GetUrl()}, "annie", "her own password", true)
 		docs.awaitReplicasInSync(2)
 		n.awaitOutput("volume list", "available")
 		n.expectOutput("volume export db /mnt/back.raw", 0, "")

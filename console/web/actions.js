@@ -228,7 +228,7 @@ export const actions = defineActions('share', {
     cliArgs: (on, { kind, who, level }) => ['access', 'allow', bareName(on), kind, who || 'WHO', level, ...on.flags],
     after: ({ rule, password }, on) => rule.kind === 'user' && [
       password ? [h('p', {}, `The password of ${loginOf(rule)}. It is shown only once:`), renderCopyable(password.password, 'the password')]
-        : h('p', {}, `${loginOf(rule)} keeps its password.`),
+        : h('p', {}, rule.account ? `${loginOf(rule)} logs in with the password of the user ${rule.account}.` : `${loginOf(rule)} keeps its password.`),
       on.locations && renderConnection({ ...on, name: bareName(on) }, [rule])].flat(),
   },
   deny: {

@@ -25,7 +25,7 @@ export const actions = defineActions('user', {
   setPassword: {
     minRole: 'admin', label: 'Set the password', call: 'AccountService/UpdateAccount',
     title: on => `Set the password of ${on.user}`,
-    about: 'The sessions of the old password end.',
+    about: 'The sessions of the old password end, also those on SMB shares.',
     fields: () => [passwordField('New password', { autofocus: true })],
     request: (on, { password }) => ({ user: on.user, password }),
     cliArgs: on => ['user', 'password', on.user],
@@ -33,7 +33,7 @@ export const actions = defineActions('user', {
   changePassword: {
     minRole: 'reader', label: 'Change password', call: 'AccountService/SetPassword',
     title: () => 'Change password',
-    about: 'You then log in again.',
+    about: 'You then log in again, here and at the SMB shares that have this password.',
     fields: () => [passwordField('Current password', { name: 'oldPassword', autocomplete: 'current-password', minlength: null, autofocus: true }), passwordField('New password')],
     request: (_, { oldPassword, password }) => ({ oldPassword, password }),
   },
@@ -42,7 +42,7 @@ export const actions = defineActions('user', {
     title: on => `Grant a role to ${on.user}`,
     fields: async () => [
       { name: 'project', label: 'Project', options: await projectNames(), required: true, autofocus: true },
-      { name: 'role', label: 'Role', options: [['member', 'member: creates and changes resources'], ['reader', 'reader: changes nothing']] },
+      { name: 'role', label: 'Role', options: [['member', 'member: creates and changes resources'], ['reader', 'reader: changes nothing here, and uses the shares that admit it']] },
     ],
     request: (on, { project, role }) => ({ grant: { user: on.user, project, role } }),
     cliArgs: (on, { project, role }) => ['user', 'grant', on.user, project, role],
@@ -69,7 +69,7 @@ export const actions = defineActions('user', {
   disable: {
     minRole: 'admin', label: 'Disable', call: 'AccountService/UpdateAccount',
     title: on => `Disable user ${on.user}`,
-    about: 'The user’s certificate, password and API tokens stop working until you enable the user.',
+    about: 'The user’s certificate, password, SMB sessions and API tokens stop working until you enable the user.',
     request: on => ({ user: on.user, disabled: true }),
     cliArgs: on => ['user', 'disable', on.user],
   },

@@ -68,7 +68,7 @@ follow() {
     case $command in
       *'token create'*) tokens+=("$(grep '^ey' "$output")") ;;
       *'user add'*) login=$(sed -n 's/^password: //p' "$output") ;;
-      *'access allow'*) grep -oE '\b[A-Z2-7]{20,}\b' "$output" | sed -n 1p >"$work/password" ;;
+      *'access allow'*) { grep -oE '\b[A-Z2-7]{20,}\b' "$output" || echo "${login-}"; } | sed -n 1p >"$work/password" ;;
       *'repository add'*) repository_password=$(grep -oE '\b[0-9a-f]{40}\b' "$output") ;;
       *'cluster backup-schedule'*) passphrase=$(grep -oE 'state-[0-9a-f]+' "$output") ;;
     esac

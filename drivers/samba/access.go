@@ -16,6 +16,8 @@ type Account struct {
 	Name, Password string
 	// UID is the user ID; 0 derives it from Name.
 	UID uint32
+	// NTHash is the hash of the password, if Password is empty.
+	NTHash [16]byte
 }
 
 // accessList lists who may use an export: users with passwords, users and groups of a domain, or

@@ -5,12 +5,9 @@ import (
 	"encoding/binary"
 	"fmt"
 	"strings"
-	"unicode/utf16"
-
-	//nolint:staticcheck // NTLM requires MD4 password hashes ([MS-NLMP] 3.3.2)
-	"golang.org/x/crypto/md4"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/seal"
 )
 
 // loginGID is the group ID of all SMB users.
@@ -55,7 +52,7 @@ func renderAccountFiles(accounts []Account) (passwd, groups, secrets []byte) {
 	fmt.Fprintf(&users, "root:x:0:0::/:/bin/false\n%s:x:65534:%d::/:/bin/false\n", guestUser, loginGID)
 	for _, a := range accounts {
 		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", a.Name, a.uid(), loginGID)
-		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", a.Name, a.uid(), strings.Repeat("X", 32), ntHash(a.Password))
+		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", a.Name, a.uid(), strings.Repeat("X", 32), a.ntHash())
 	}
 	return users.Bytes(), fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", loginGID), hashes.Bytes()
 }
@@ -63,10 +60,9 @@ func renderAccountFiles(accounts []Account) (passwd, groups, secrets []byte) {
 // guestUser is the account for clients that ip rules admit.
 const guestUser = "nobody"
 
-func ntHash(password string) []byte {
-	h := md4.New()
-	for _, unit := range utf16.Encode([]rune(password)) {
-		h.Write([]byte{byte(unit), byte(unit >> 8)})
+func (a Account) ntHash() [16]byte {
+	if a.Password == "" && a.NTHash != [16]byte{} {
+		return a.NTHash
 	}
-	return h.Sum(nil)
+	return seal.NTHash(a.Password)
 }

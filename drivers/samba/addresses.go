@@ -36,6 +36,13 @@ func (e *Exporter) writeAddressConfigs() error {
 		helperDir := filepath.Join(e.server.dir, "rpc-"+addr.String())
 		text := fmt.Sprintf("[global]\n\tavailable = %t\n\tinclude = %s\n[global]\n\tpid directory = %[3]s\n\tncalrpc dir = %[3]s\n",
 			services == nil, filepath.Join(e.server.dir, configFile), helperDir)
+		if services != nil {
+			settings, err := e.writeAddressLogins(addr, services)
+			if err != nil {
+				return err
+			}
+			text += settings
+		}
 		// The sections are complete, because Samba drops the options of modules when a section recurs.
 		text += string(e.config.renderServices(e.server.dir, services, e.aliases, e.domain, "\tavailable = yes\n"))
 		if text == e.addressConfigs[addr] {

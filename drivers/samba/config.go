@@ -128,14 +128,6 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	if domain != nil {
 		role = domain.renderSettings()
 	}
-	mapToGuest := "Never"
-	for _, s := range services {
-		// Clients admitted by IP address have no account, so map any unknown user name to the
-		// guest.
-		if len(s.access.hosts) > 0 {
-			mapToGuest = "Bad User"
-		}
-	}
 	var out bytes.Buffer
 	fmt.Fprintf(&out, `# Written by Cairn for the Samba that it runs, anew with each change. Use "cairn access allow" and "deny".
 [global]
@@ -156,7 +148,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	pid directory = %[1]s/pid
 	ncalrpc dir = %[1]s/ncalrpc
 	guest account = %[3]s
-	map to guest = %[4]s
+%[4]s	username map = %[1]s/usermap
 	usershare max shares = 0
 	load printers = no
 	printcap name = /dev/null
@@ -170,7 +162,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	acl_xattr:ignore system acls = yes
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
-`, dir, c.Port, guestUser, mapToGuest, role)
+`, dir, c.Port, guestUser, renderGuestSettings(dir, services), role)
 	out.Write(c.renderServices(dir, services, aliases, domain, ""))
 	return out.Bytes()
 }

@@ -72,6 +72,7 @@ type exportState struct {
 	isConfigCurrent bool                  // unset while smb.conf is missing, or may have a removed share
 
 	revocations revocations
+	logins      loginFiles
 
 	domain        *Domain // nil for a standalone server
 	domainFailure error   // see SetDomainFailure

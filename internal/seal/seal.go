@@ -22,6 +22,7 @@ const (
 	ServerIdentity  Purpose = "share-server-identity"     // The owner is the server's ID.
 	NodeIdentity    Purpose = "node-identity"             // The owner is the node's ID.
 	LoginPassword   Purpose = "login-password"            // The owner is the user's name.
+	UserNTHash      Purpose = "user-nt-hash"              // It has no owner: a new user's name is not known yet.
 	RepositoryKeys  Purpose = "repository-keys"           // The owner is the repository's section.
 )
 

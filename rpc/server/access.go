@@ -110,7 +110,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 	case req.GetPassword() != "":
 		return nil, fmt.Errorf("user %s: has access, but another request has set the password; reset it: %w", row.Who, cairn.ErrStale)
 	}
-	response.Rule = rulePB(row)
+	response.Rule, response.Notes = rulePB(row), ruleNotes(out.view, grantedRules(out.view, accessTarget{row.Share, row.Snapshot}), *row)
 	return response, nil
 }
 
@@ -201,7 +201,7 @@ func (s *accessService) SetAccess(ctx context.Context, req *pb.SetAccessRequest)
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB()}
+	response := &pb.SetAccessResponse{Event: out.view.LastEvent(), Task: out.taskPB(), Notes: ruleNotes(out.view, nil, rules...)}
 	if out.isDryRun {
 		response.Rules = previewAccessRules(out.view, target, rules)
 		return response, nil

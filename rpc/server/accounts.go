@@ -67,10 +67,11 @@ func (s *accountService) CreateAccount(ctx context.Context, req *pb.CreateAccoun
 	if err != nil {
 		return nil, err
 	}
-	user, err := s.commitAccount(ctx, req.GetMutation(), &fsm.CreateAccount{Fallback: randomName(), Account: cairn.Account{
+	cmd := &fsm.CreateAccount{Fallback: randomName(), Account: cairn.Account{
 		DisplayName: u.GetDisplayName(), Description: u.GetDescription(), Email: u.GetEmail(),
 		DefaultProject: cairn.ProjectID(u.GetDefaultProject()), Disabled: u.GetDisabled(), Password: hash,
-	}})
+	}}
+	user, err := s.commitAccount(ctx, req.GetMutation(), cmd, req.GetPassword())
 	return &pb.CreateAccountResponse{User: user}, err
 }
 
@@ -85,6 +86,9 @@ func (s *accountService) UpdateAccount(ctx context.Context, req *pb.UpdateAccoun
 		User: req.GetUser(), DisplayName: req.DisplayName, Description: req.Description, Email: req.Email,
 		DefaultProject: (*cairn.ProjectID)(req.DefaultProject), Disabled: req.Disabled,
 	}
+	if cmd.JoinProjects, err = parseJoinProjects(req); err != nil {
+		return nil, err
+	}
 	if req.Password != nil {
 		hash, err := s.hashOptionalPassword(ctx, req.GetPassword())
 		if err != nil {
@@ -92,8 +96,12 @@ func (s *accountService) UpdateAccount(ctx context.Context, req *pb.UpdateAccoun
 		}
 		cmd.Password = &hash
 	}
-	user, err := s.commitAccount(ctx, req.GetMutation(), cmd)
-	return &pb.UpdateAccountResponse{User: user}, err
+	user, err := s.commitAccount(ctx, req.GetMutation(), cmd, req.GetPassword())
+	response := &pb.UpdateAccountResponse{User: user, JoinedProjects: req.GetJoinProjects()}
+	if err == nil && req.GetDisabled() {
+		response.Notes = separateRuleNotes(s.cfg.State.View(), cmd.User, "")
+	}
+	return response, err
 }
 
 // SetPassword sets the password of a user.
@@ -122,17 +130,19 @@ func (s *accountService) SetPassword(ctx context.Context, req *pb.SetPasswordReq
 		return nil, err
 	}
 	cmd.Password = &hash
-	_, err = s.commitAccount(ctx, req.GetMutation(), cmd)
+	_, err = s.commitAccount(ctx, req.GetMutation(), cmd, req.GetPassword())
 	return &pb.SetPasswordResponse{}, err
 }
 
 // commitAccount commits a command that returns the name of a user. It checks the caller again,
-// because hashing may have waited for long.
-func (s *Server) commitAccount(ctx context.Context, m *pb.Mutation, cmd fsm.Command) (*pb.Account, error) {
+// because hashing may have waited for long. newPassword is empty unless the command sets one.
+func (s *Server) commitAccount(ctx context.Context, m *pb.Mutation, cmd fsm.Command, newPassword string) (*pb.Account, error) {
 	out, err := s.commitMutation(ctx, change{
 		mutation: m,
-		build:    func(v *fsm.View) (fsm.Command, error) { return cmd, callerOf(ctx).recheckRights(v, s.nowNanos()) },
-		replay:   func(string) fsm.Command { return cmd },
+		build: func(v *fsm.View) (fsm.Command, error) {
+			return cmd, cmp.Or(callerOf(ctx).recheckRights(v, s.nowNanos()), s.addNTHash(v, cmd, newPassword))
+		},
+		replay: func(string) fsm.Command { return cmd },
 	})
 	if err != nil || out.isDryRun {
 		return &pb.Account{Name: out.id}, err

@@ -251,7 +251,7 @@ func rulePB(r *cairn.AccessRule) *pb.AccessRule {
 		Metadata: r.Metadata, Annotations: r.Annotations,
 	}
 	if r.Kind == cairn.AccessUser {
-		rule.Login = r.Initiator
+		rule.Login, rule.Account, rule.Suspended = r.Initiator, r.Account, r.IsSuspended
 	}
 	return rule
 }

@@ -66,6 +66,10 @@ const (
 
 // setChosenPassword replaces a rule's generated secret. Its errors never quote the password.
 func (s *Server) setChosenPassword(v *fsm.View, rule *cairn.AccessRule, password string) (err error) {
+	// Check this before any comparison, or a member could test guesses.
+	if user := accountOfRule(v, rule); user != nil {
+		return fsm.JoinedLoginError(rule.Who, user.Name)
+	}
 	switch length := utf8.RuneCountInString(password); {
 	case rule.Kind != cairn.AccessUser:
 		return fmt.Errorf("password: is only for rules of kind user, not %s: %w", rule.Kind, cairn.ErrInvalid)

@@ -40,10 +40,14 @@ func (s *roleService) GrantRole(ctx context.Context, req *pb.GrantRoleRequest) (
 // RevokeRole removes a user's role in a project.
 func (s *roleService) RevokeRole(ctx context.Context, req *pb.RevokeRoleRequest) (*pb.RevokeRoleResponse, error) {
 	grant, err := parseGrant(req.GetGrant())
-	if err == nil {
-		_, err = s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
+	if err != nil {
+		return nil, err
 	}
-	return &pb.RevokeRoleResponse{}, err
+	out, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.RevokeRole{User: grant.User, Project: grant.Project}))
+	if err != nil {
+		return nil, err
+	}
+	return &pb.RevokeRoleResponse{Notes: separateRuleNotes(out.view, grant.User, grant.Project)}, nil
 }
 
 // ListRoles returns a page of the roles of one user or of all users.

@@ -121,6 +121,7 @@ func (s *userService) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("user: name is missing: %w", cairn.ErrInvalid)
 	}
+	notes := separateRuleNotes(s.cfg.State.View(), req.GetName(), "")
 	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
-	return &pb.DeleteUserResponse{}, err
+	return &pb.DeleteUserResponse{Notes: notes}, err
 }

@@ -22,12 +22,20 @@ var ruleView = view[*pb.AccessRule]{
 		{Header: "KIND", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetKind() }},
 		{Header: "WHO", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetWho() }},
 		{Header: "LEVEL", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLevel() }},
-		{Header: "STATE", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetState() }},
+		{Header: "STATE", Cell: func(_ formatter, r *pb.AccessRule) string { return formatRuleState(r) }},
 		{Header: "AGE", Cell: func(f formatter, r *pb.AccessRule) string { return f.formatAge(r.GetCreatedAt()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetId() }},
 		{Header: "LOGIN", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLogin() }},
 		{Header: "METADATA", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return formatPairs(r.GetMetadata()) }},
+		{Header: "ACCOUNT", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetAccount() }},
 	},
+}
+
+func formatRuleState(r *pb.AccessRule) string {
+	if r.GetSuspended() && r.GetState() == string(cairn.RuleActive) {
+		return "suspended"
+	}
+	return r.GetState()
 }
 
 var (
@@ -40,7 +48,7 @@ const passwordHelp = `
 
 KIND is ip (WHO is an address or CIDR), user (a name), cert (the common name of a certificate) or, for SMB, domain (a user
 or group of Active Directory). Cairn generates a password for each new rule of kind user and shows it only once, because it
-stores only a hash.`
+stores only a hash. Over SMB, a user of the cluster who has a role in the share's project uses its own password instead.`
 
 func (a *App) newAccessCmd() *cobra.Command {
 	return a.newParentCommand("access", "Access rules of shares", a.newAccessAllowCmd(), a.newAccessDenyCmd(), a.newAccessSetCmd(), a.newAccessResetPasswordCmd(), a.newAccessListCmd())
@@ -95,9 +103,13 @@ func allowAccess(ctx context.Context, r *runner, target *pb.AccessTarget, kind, 
 	if r.flags.change.dryRun {
 		resp.Password = nil // A dry run's password is never valid.
 	}
-	if resp.GetPassword() == nil && rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun {
+	switch {
+	case rule.GetAccount() != "":
+		r.notef("%s logs in with the password of %s", rule.GetLogin(), kindRef(cairn.KindUser, rule.GetAccount()))
+	case resp.GetPassword() == nil && rule.GetKind() == string(cairn.AccessUser) && !r.flags.change.dryRun:
 		r.notef("user %s keeps its password", cmp.Or(rule.GetLogin(), rule.GetWho()))
 	}
+	r.printNotes(formatAccessRuleTarget(target), resp.GetNotes())
 	passwords, ignoredErr := r.passwordsToShow(chosen, resp.GetPassword())
 	res := ruleView.newRowResult(rule)
 	res.messages[0] = resp
@@ -219,6 +231,7 @@ func setAccess(ctx context.Context, r *runner, target *pb.AccessTarget, rules []
 	if r.flags.change.dryRun {
 		resp.Passwords = nil // A dry run's passwords are never valid.
 	}
+	r.printNotes(formatAccessRuleTarget(target), resp.GetNotes())
 	res := ruleView.newListResult(current, "no rules: no client has access to "+formatAccessRuleTarget(target))
 	if len(resp.GetPasswords()) > 0 {
 		resp.Rules = current

@@ -22,7 +22,7 @@ func (a *App) newAccessResetPasswordCmd() *cobra.Command {
 		long: `Give a user of a share a new password, which is shown only once. The old password stops working immediately.
 
 Over SMB a user has one password for all shares of a project. It changes for all of them, and the user's sessions are
-closed.` + chosenPasswordHelp,
+closed. If the login has the password of a user of the cluster, cairn user password changes it instead.` + chosenPasswordHelp,
 		example:  "cairn access reset-password docs alice",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {

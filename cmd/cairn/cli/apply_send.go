@@ -94,7 +94,9 @@ func (r *runner) reportPartialApply(sent int, changes []manifest.Change, err err
 // printAppliedManifestChange prints a change that the server accepted. It includes any new
 // password, which only this response contains.
 func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Message) error {
-	if allowed, ok := response.(*pb.AllowAccessResponse); ok && allowed.GetPassword() != nil {
+	allowed, _ := response.(*pb.AllowAccessResponse)
+	r.printNotes(c.Ref, allowed.GetNotes())
+	if allowed.GetPassword() != nil {
 		r.notef("warning: a password is shown only once; save it now")
 		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())
 		_, err := fmt.Fprintln(r.Stdout, c) // Avoid sanitizeLine, which may truncate the password.

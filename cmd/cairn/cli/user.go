@@ -136,7 +136,7 @@ func (a *App) newUserListCmd() *cobra.Command {
 
 func (a *App) newUserDeleteCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate and API tokens stop working immediately", features: withOutput | withDryRun,
+		use: "delete", args: []arg{{"USER", completeUsers}}, short: "Delete a user; its certificate, password, SMB sessions and API tokens stop working", features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			name := trimKindPrefix(cairn.KindUser, args[0])
 			resp, err := r.DeleteUser(ctx, &pb.DeleteUserRequest{Mutation: r.newMutationOptions(), Name: name})
@@ -145,6 +145,7 @@ func (a *App) newUserDeleteCmd() *cobra.Command {
 			}
 			ref := string(cairn.KindUser) + "/" + name
 			r.printIfDryRun("delete %s", ref)
+			r.printNotes(ref, resp.GetNotes())
 			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})

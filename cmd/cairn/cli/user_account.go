@@ -25,12 +25,16 @@ type accountOptions struct {
 func (a *App) newUserAddCmd() *cobra.Command {
 	in := &accountOptions{}
 	cmd := a.newCommand(commandSpec{
-		use: "add", args: []arg{{name: "NAME"}}, short: "Create a user without a certificate, for the console and OpenStack's APIs",
+		use: "add", args: []arg{{name: "NAME"}}, short: "Create a user without a certificate, for the console, SMB and OpenStack's APIs",
 		long: `Create a user who has no certificate and does not expire. The user can log in once it has a password and a role. Give them
 here, or later with cairn user password and cairn user grant. If NAME is not a valid name or a deleted user had it, the user
-logs in as NAME but gets a random name here.`,
+logs in as NAME but gets a random name here.
+
+The password also opens the SMB shares of the user's projects that have a rule for NAME. Give a user who only works with files
+the role reader, which changes nothing in the console.`,
 		example: `
 cairn user add ann --role member --project shop --generate-password
+cairn user add cy --role reader --project shop --generate-password
 cairn user add bob --role admin --password-file -`,
 		features:     withOutput | withDryRun,
 		namedProject: func([]string) string { return in.project },
@@ -139,32 +143,6 @@ func (r *runner) giveRole(ctx context.Context, g *pb.Grant) (err error) {
 		return fmt.Errorf("%s: was created, but has no role: %w; run: %s", grantRef(g), err, r.suggestCommand("%s", retry))
 	}
 	return nil
-}
-
-func (a *App) newUserPasswordCmd() *cobra.Command {
-	file := ""
-	cmd := a.newCommand(commandSpec{
-		use: "password", args: []arg{{"USER", completeUsers}}, short: "Set a user's password for the console and OpenStack's APIs",
-		long:     "Set a user's password, and end the sessions of the old one. The password is read from a file, the terminal or stdin.",
-		example:  "cairn user password ann < password.txt",
-		features: withOutput | withDryRun,
-		run: func(ctx context.Context, r *runner, args []string) error {
-			password, err := r.readNewPassword(ctx, file)
-			if err != nil {
-				return err
-			}
-			user := trimKindPrefix(cairn.KindUser, args[0])
-			resp, err := r.client.Accounts().UpdateAccount(ctx, &pb.UpdateAccountRequest{Mutation: r.newMutationOptions(), User: user, Password: &password})
-			if err != nil {
-				return err
-			}
-			ref := userRef(&pb.User{Name: user})
-			r.printIfDryRun("set the password of %s", ref)
-			return r.print(newMessageResult(ref, "password of "+ref+" "+r.verbOrDryRunText("set"), resp))
-		},
-	})
-	cmd.Flags().StringVar(&file, "password-file", "", "`FILE` with the password")
-	return cmd
 }
 
 // readNewPassword reads the file, or stdin for "" and "-". On a terminal it prompts twice.

@@ -55,6 +55,7 @@ func (a *App) newUserRevokeCmd() *cobra.Command {
 			}
 			what := fmt.Sprintf("role of %s in project %s", grantRef(grant), grant.GetProject())
 			r.printIfDryRun("revoke the %s", what)
+			r.printNotes(grantRef(grant), resp.GetNotes())
 			return r.print(newMessageResult(grantRef(grant), what+" "+r.verbOrDryRunText("revoked"), resp))
 		},
 	})

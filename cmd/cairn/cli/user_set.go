@@ -58,7 +58,7 @@ func (a *App) newUserShowCmd() *cobra.Command {
 }
 
 func (a *App) newUserDisableCmd() *cobra.Command {
-	return a.newUserStateCmd("disable", "Disable a user; its certificate, password and API tokens stop working", true)
+	return a.newUserStateCmd("disable", "Disable a user; its certificate, password, SMB sessions and API tokens stop working", true)
 }
 
 func (a *App) newUserEnableCmd() *cobra.Command {
@@ -76,9 +76,8 @@ func (a *App) newUserStateCmd(verb, short string, isDisabled bool) *cobra.Comman
 			if err != nil {
 				return err
 			}
-			if !r.printIfDryRun("%s %s", verb, ref) && isDisabled {
-				r.notef("logins to shares belong to their access rules, and still work; see: cairn access list SHARE")
-			}
+			r.printIfDryRun("%s %s", verb, ref)
+			r.printNotes(ref, resp.GetNotes())
 			return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText(formatEnabled(isDisabled)), resp.GetUser()))
 		},
 	})

@@ -79,10 +79,21 @@ func (n *Node) recordPermissionsWarning(id cairn.ReplicaID, warning error) {
 // smbAccountFunc returns a function that derives the login of a user rule from the cluster's key.
 func smbAccountFunc(clusterKey []byte) func(cairn.AccessRule) (samba.Account, error) {
 	return func(rule cairn.AccessRule) (samba.Account, error) {
-		password, err := seal.Key(clusterKey).OpenLoginSecret(rule.Who, rule.Secret)
-		if err != nil || !rule.Secret.Matches(password) {
+		account, isValid := samba.Account{Name: rule.Initiator, UID: rule.UID}, true
+		var err error
+		switch {
+		case rule.IsSuspended:
+			// A password that no user knows closes the sessions, and access lists still show the name.
+			account.Password = cairn.LoginPassword(clusterKey, []byte("password of a suspended login: "+rule.Initiator))
+		case rule.Account != "":
+			account.NTHash, err = seal.Key(clusterKey).OpenNTHash(rule.NTHash)
+		default:
+			account.Password, err = seal.Key(clusterKey).OpenLoginSecret(rule.Who, rule.Secret)
+			isValid = rule.Secret.Matches(account.Password)
+		}
+		if err != nil || !isValid {
 			return samba.Account{}, fmt.Errorf("user %s: has the password of another cluster; remove the rule and add it again: %w", rule.Who, cairn.ErrNotSupported)
 		}
-		return samba.Account{Name: rule.Initiator, Password: password, UID: rule.UID}, nil
+		return account, nil
 	}
 }

@@ -106,7 +106,12 @@ type AccessRule struct {
 	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,8,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
-	Annotations   map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,9,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// The user of the cluster whose password opens the login; empty if the login has its own.
+	Account string `protobuf:"bytes,10,opt,name=account,proto3" json:"account,omitempty"`
+	// Whether the login is closed, because that user is disabled, or lacks a password or a role in
+	// the project.
+	Suspended     bool `protobuf:"varint,11,opt,name=suspended,proto3" json:"suspended,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -202,6 +207,20 @@ func (x *AccessRule) GetAnnotations() map[string]string {
 		return x.Annotations
 	}
 	return nil
+}
+
+func (x *AccessRule) GetAccount() string {
+	if x != nil {
+		return x.Account
+	}
+	return ""
+}
+
+func (x *AccessRule) GetSuspended() bool {
+	if x != nil {
+		return x.Suspended
+	}
+	return false
 }
 
 // NewPassword is a generated password. It is returned only once.
@@ -384,12 +403,14 @@ type AllowAccessResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The rule.
 	Rule *AccessRule `protobuf:"bytes,1,opt,name=rule,proto3" json:"rule,omitempty"`
-	// Set for a new user rule.
+	// Set for a new user rule, unless the user has a password already.
 	Password *NewPassword `protobuf:"bytes,2,opt,name=password,proto3" json:"password,omitempty"`
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for people, such as that a wider rule overrides another.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -448,6 +469,13 @@ func (x *AllowAccessResponse) GetEvent() uint64 {
 func (x *AllowAccessResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *AllowAccessResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -672,7 +700,9 @@ type SetAccessResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,3,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,4,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for people, such as that a wider rule overrides another.
+	Notes         []string `protobuf:"bytes,5,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -731,6 +761,13 @@ func (x *SetAccessResponse) GetEvent() uint64 {
 func (x *SetAccessResponse) GetTask() *Task {
 	if x != nil {
 		return x.Task
+	}
+	return nil
+}
+
+func (x *SetAccessResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
 	}
 	return nil
 }
@@ -1220,7 +1257,7 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\fAccessTarget\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xa9\x03\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xe1\x03\n" +
 	"\n" +
 	"AccessRule\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -1232,7 +1269,10 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"created_at\x18\x06 \x01(\tR\tcreatedAt\x12\x14\n" +
 	"\x05login\x18\a \x01(\tR\x05login\x12>\n" +
 	"\bmetadata\x18\b \x03(\v2\".cairn.v1.AccessRule.MetadataEntryR\bmetadata\x12G\n" +
-	"\vannotations\x18\t \x03(\v2%.cairn.v1.AccessRule.AnnotationsEntryR\vannotations\x1a;\n" +
+	"\vannotations\x18\t \x03(\v2%.cairn.v1.AccessRule.AnnotationsEntryR\vannotations\x12\x18\n" +
+	"\aaccount\x18\n" +
+	" \x01(\tR\aaccount\x12\x1c\n" +
+	"\tsuspended\x18\v \x01(\bR\tsuspended\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1257,12 +1297,13 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xac\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc2\x01\n" +
 	"\x13AllowAccessResponse\x12(\n" +
 	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule\x121\n" +
 	"\bpassword\x18\x02 \x01(\v2\x15.cairn.v1.NewPasswordR\bpassword\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xad\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\xad\x01\n" +
 	"\x11DenyAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +
@@ -1276,12 +1317,13 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x10SetAccessRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12*\n" +
-	"\x05rules\x18\x03 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\"\xae\x01\n" +
+	"\x05rules\x18\x03 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\"\xc4\x01\n" +
 	"\x11SetAccessResponse\x12*\n" +
 	"\x05rules\x18\x01 \x03(\v2\x14.cairn.v1.AccessRuleR\x05rules\x123\n" +
 	"\tpasswords\x18\x02 \x03(\v2\x15.cairn.v1.NewPasswordR\tpasswords\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xab\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\xab\x01\n" +
 	"\x14ResetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12.\n" +
 	"\x06target\x18\x02 \x01(\v2\x16.cairn.v1.AccessTargetR\x06target\x12\x12\n" +

@@ -36,7 +36,8 @@ const (
 // rules is not accessible.
 type AccessServiceClient interface {
 	// AllowAccess adds a rule, or changes the level of the client's existing rule. For a new user it
-	// generates a password, which is returned only in this response.
+	// generates a password, which is returned only in this response. Over SMB, a user of the cluster
+	// who has a role in the project keeps its password instead; see AccessRule.account.
 	AllowAccess(ctx context.Context, in *AllowAccessRequest, opts ...grpc.CallOption) (*AllowAccessResponse, error)
 	// DenyAccess removes a rule. The removal also applies to clients that are already connected.
 	DenyAccess(ctx context.Context, in *DenyAccessRequest, opts ...grpc.CallOption) (*DenyAccessResponse, error)
@@ -44,7 +45,7 @@ type AccessServiceClient interface {
 	SetAccess(ctx context.Context, in *SetAccessRequest, opts ...grpc.CallOption) (*SetAccessResponse, error)
 	// ResetPassword generates a new password for a user, and returns it only in this response. The
 	// old password stops working, and SMB sessions that used it end. An SMB user has one password for
-	// all SMB shares of a project.
+	// all SMB shares of a project. It fails for a rule with an account.
 	ResetPassword(ctx context.Context, in *ResetPasswordRequest, opts ...grpc.CallOption) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(ctx context.Context, in *ListAccessRequest, opts ...grpc.CallOption) (*ListAccessResponse, error)
@@ -140,7 +141,8 @@ func (c *accessServiceClient) UpdateAccess(ctx context.Context, in *UpdateAccess
 // rules is not accessible.
 type AccessServiceServer interface {
 	// AllowAccess adds a rule, or changes the level of the client's existing rule. For a new user it
-	// generates a password, which is returned only in this response.
+	// generates a password, which is returned only in this response. Over SMB, a user of the cluster
+	// who has a role in the project keeps its password instead; see AccessRule.account.
 	AllowAccess(context.Context, *AllowAccessRequest) (*AllowAccessResponse, error)
 	// DenyAccess removes a rule. The removal also applies to clients that are already connected.
 	DenyAccess(context.Context, *DenyAccessRequest) (*DenyAccessResponse, error)
@@ -148,7 +150,7 @@ type AccessServiceServer interface {
 	SetAccess(context.Context, *SetAccessRequest) (*SetAccessResponse, error)
 	// ResetPassword generates a new password for a user, and returns it only in this response. The
 	// old password stops working, and SMB sessions that used it end. An SMB user has one password for
-	// all SMB shares of a project.
+	// all SMB shares of a project. It fails for a rule with an account.
 	ResetPassword(context.Context, *ResetPasswordRequest) (*ResetPasswordResponse, error)
 	// ListAccess returns the rules of a share or snapshot.
 	ListAccess(context.Context, *ListAccessRequest) (*ListAccessResponse, error)

@@ -479,7 +479,10 @@ type UpdateAccountRequest struct {
 	// Disabling a user also ends its sessions.
 	Disabled *bool `protobuf:"varint,7,opt,name=disabled,proto3,oneof" json:"disabled,omitempty"`
 	// New password; empty removes it.
-	Password      *string `protobuf:"bytes,8,opt,name=password,proto3,oneof" json:"password,omitempty"`
+	Password *string `protobuf:"bytes,8,opt,name=password,proto3,oneof" json:"password,omitempty"`
+	// Projects in which the SMB login with the user's name gives up its own password, and follows
+	// the user from now on. It needs a new password.
+	JoinProjects  []string `protobuf:"bytes,9,rep,name=join_projects,json=joinProjects,proto3" json:"join_projects,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -570,13 +573,24 @@ func (x *UpdateAccountRequest) GetPassword() string {
 	return ""
 }
 
+func (x *UpdateAccountRequest) GetJoinProjects() []string {
+	if x != nil {
+		return x.JoinProjects
+	}
+	return nil
+}
+
 // UpdateAccountResponse holds the user.
 type UpdateAccountResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The user. A dry run returns only its name.
-	User          *Account `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	User *Account `protobuf:"bytes,1,opt,name=user,proto3" json:"user,omitempty"`
+	// Warnings for people, such as about access rules that still work.
+	Notes []string `protobuf:"bytes,2,rep,name=notes,proto3" json:"notes,omitempty"`
+	// The request's join_projects. Earlier releases ignore those, and leave this empty.
+	JoinedProjects []string `protobuf:"bytes,3,rep,name=joined_projects,json=joinedProjects,proto3" json:"joined_projects,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *UpdateAccountResponse) Reset() {
@@ -612,6 +626,20 @@ func (*UpdateAccountResponse) Descriptor() ([]byte, []int) {
 func (x *UpdateAccountResponse) GetUser() *Account {
 	if x != nil {
 		return x.User
+	}
+	return nil
+}
+
+func (x *UpdateAccountResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+func (x *UpdateAccountResponse) GetJoinedProjects() []string {
+	if x != nil {
+		return x.JoinedProjects
 	}
 	return nil
 }
@@ -1678,7 +1706,7 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"page_token\x18\x03 \x01(\tR\tpageToken\"g\n" +
 	"\x14ListAccountsResponse\x12'\n" +
 	"\x05users\x18\x01 \x03(\v2\x11.cairn.v1.AccountR\x05users\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\x92\x03\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xb7\x03\n" +
 	"\x14UpdateAccountRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12&\n" +
@@ -1687,15 +1715,18 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x05email\x18\x05 \x01(\tH\x02R\x05email\x88\x01\x01\x12,\n" +
 	"\x0fdefault_project\x18\x06 \x01(\tH\x03R\x0edefaultProject\x88\x01\x01\x12\x1f\n" +
 	"\bdisabled\x18\a \x01(\bH\x04R\bdisabled\x88\x01\x01\x12$\n" +
-	"\bpassword\x18\b \x01(\tB\x03\x80\x01\x01H\x05R\bpassword\x88\x01\x01B\x0f\n" +
+	"\bpassword\x18\b \x01(\tB\x03\x80\x01\x01H\x05R\bpassword\x88\x01\x01\x12#\n" +
+	"\rjoin_projects\x18\t \x03(\tR\fjoinProjectsB\x0f\n" +
 	"\r_display_nameB\x0e\n" +
 	"\f_descriptionB\b\n" +
 	"\x06_emailB\x12\n" +
 	"\x10_default_projectB\v\n" +
 	"\t_disabledB\v\n" +
-	"\t_password\">\n" +
+	"\t_password\"}\n" +
 	"\x15UpdateAccountResponse\x12%\n" +
-	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\"\xa1\x01\n" +
+	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\x12\x14\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\x12'\n" +
+	"\x0fjoined_projects\x18\x03 \x03(\tR\x0ejoinedProjects\"\xa1\x01\n" +
 	"\x12SetPasswordRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04user\x18\x02 \x01(\tR\x04user\x12\x1f\n" +

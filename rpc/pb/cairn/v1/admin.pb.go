@@ -2899,9 +2899,11 @@ func (x *DeleteUserRequest) GetName() string {
 	return ""
 }
 
-// DeleteUserResponse has no fields.
+// DeleteUserResponse holds warnings.
 type DeleteUserResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Warnings for people, such as about access rules that still work.
+	Notes         []string `protobuf:"bytes,1,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2934,6 +2936,13 @@ func (x *DeleteUserResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use DeleteUserResponse.ProtoReflect.Descriptor instead.
 func (*DeleteUserResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_admin_proto_rawDescGZIP(), []int{42}
+}
+
+func (x *DeleteUserResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
 }
 
 // RefreshUserRequest holds the caller's certificate.
@@ -3816,8 +3825,9 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x05users\x18\x01 \x03(\v2\x0e.cairn.v1.UserR\x05users\"W\n" +
 	"\x11DeleteUserRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\x14\n" +
-	"\x12DeleteUserResponse\"f\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"*\n" +
+	"\x12DeleteUserResponse\x12\x14\n" +
+	"\x05notes\x18\x01 \x03(\tR\x05notes\"f\n" +
 	"\x12RefreshUserRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12 \n" +
 	"\vcertificate\x18\x02 \x01(\tR\vcertificate\"G\n" +

@@ -728,9 +728,11 @@ func (x *RevokeRoleRequest) GetGrant() *Grant {
 	return nil
 }
 
-// RevokeRoleResponse has no fields.
+// RevokeRoleResponse holds warnings.
 type RevokeRoleResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Warnings for people, such as about access rules that still work.
+	Notes         []string `protobuf:"bytes,1,rep,name=notes,proto3" json:"notes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -763,6 +765,13 @@ func (x *RevokeRoleResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use RevokeRoleResponse.ProtoReflect.Descriptor instead.
 func (*RevokeRoleResponse) Descriptor() ([]byte, []int) {
 	return file_cairn_v1_identity_proto_rawDescGZIP(), []int{11}
+}
+
+func (x *RevokeRoleResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
 }
 
 // ListRolesRequest selects a user.
@@ -947,8 +956,9 @@ const file_cairn_v1_identity_proto_rawDesc = "" +
 	"\x11GrantRoleResponse\"j\n" +
 	"\x11RevokeRoleRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12%\n" +
-	"\x05grant\x18\x02 \x01(\v2\x0f.cairn.v1.GrantR\x05grant\"\x14\n" +
-	"\x12RevokeRoleResponse\"\x86\x01\n" +
+	"\x05grant\x18\x02 \x01(\v2\x0f.cairn.v1.GrantR\x05grant\"*\n" +
+	"\x12RevokeRoleResponse\x12\x14\n" +
+	"\x05notes\x18\x01 \x03(\tR\x05notes\"\x86\x01\n" +
 	"\x10ListRolesRequest\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x1b\n" +

@@ -1,0 +1,81 @@
+package server
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/namelist"
+	"github.com/cairn-storage/cairn/internal/seal"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+)
+
+// maxJoinProjects limits the projects of one request.
+const maxJoinProjects = 64
+
+func parseJoinProjects(req *pb.UpdateAccountRequest) (projects []cairn.ProjectID, _ error) {
+	switch n := len(req.GetJoinProjects()); {
+	case n > maxJoinProjects:
+		return nil, fmt.Errorf("user %s: %d projects to join, at most %d are allowed: %w", req.GetUser(), n, maxJoinProjects, cairn.ErrInvalid)
+	case n > 0 && req.GetPassword() == "":
+		return nil, fmt.Errorf("user %s: joining a login needs a new password: %w", req.GetUser(), cairn.ErrInvalid)
+	}
+	for _, project := range req.GetJoinProjects() {
+		if err := cairn.CheckName("project", project); err != nil {
+			return nil, err
+		}
+		projects = append(projects, cairn.ProjectID(project))
+	}
+	return projects, nil
+}
+
+// addNTHash adds the NT hash of a new password to a command, if an SMB login may need it. It cannot
+// be computed later, from the stored hash.
+func (s *Server) addNTHash(v *fsm.View, cmd fsm.Command, password string) (err error) {
+	if password == "" {
+		return nil
+	}
+	key := seal.Key(s.cfg.AttachmentKey)
+	switch c := cmd.(type) {
+	case *fsm.CreateAccount:
+		if v.NeedsNTHash(nil) {
+			c.Account.NTHash, err = key.SealNTHash(password)
+		}
+	case *fsm.UpdateAccount:
+		if len(c.JoinProjects) > 0 || v.NeedsNTHash(v.User(c.User)) {
+			c.NTHash, err = key.SealNTHash(password)
+		}
+	}
+	return err
+}
+
+// accountOfRule returns the user whose password a new or existing rule gets, or nil.
+func accountOfRule(v *fsm.View, rule *cairn.AccessRule) *cairn.User {
+	share := v.Share(rule.Share)
+	if rule.Kind != cairn.AccessUser || !share.Protocol.Traits().Logins {
+		return nil
+	}
+	return v.AccountOfLogin(share.Project, rule.Who)
+}
+
+// separateRuleNotes names the shares whose rules for a user's name do not depend on the user. An
+// empty project selects all.
+func separateRuleNotes(v *fsm.View, name string, project cairn.ProjectID) []string {
+	user := v.User(name)
+	if user == nil {
+		return nil
+	}
+	var shares []string
+	for rule := range v.SeparateRules(user) {
+		if share := v.Share(rule.Share); project == "" || share.Project == project {
+			shares = append(shares, share.Name+" (project "+string(share.Project)+")")
+		}
+	}
+	if len(shares) == 0 {
+		return nil
+	}
+	slices.Sort(shares)
+	return []string{"warning: access rules for that name have passwords of their own, and still work; if they are this user's, remove them from " +
+		namelist.Join(slices.Compact(shares))}
+}
