@@ -47,8 +47,11 @@ func (l *loginFiles) write(dir, name, text string) error {
 }
 
 // renderUserMap lets the users of the services log in without their project. It omits a name that
-// belongs to several logins.
-func renderUserMap(services map[string]service) string {
+// belongs to several logins. The caller holds e.mu.
+func (e *Exporter) renderUserMap(services map[string]service) string {
+	if e.domain != nil {
+		return "" // A domain's user whose name is mapped would lose the domain's groups.
+	}
 	logins := make(map[string]string) // by plain name; "" if it is ambiguous
 	for _, s := range services {
 		for _, account := range s.access.accounts() {
@@ -114,7 +117,7 @@ func (e *Exporter) writeLoginFiles() error {
 	// A node's own addresses offer the shares of all projects, so plain names are the default project's.
 	ofOneProject := maps.Clone(e.services)
 	maps.DeleteFunc(ofOneProject, func(_ string, s service) bool { return !s.isSingleProject })
-	if err := e.logins.write(e.server.dir, userMapFile, renderUserMap(ofOneProject)); err != nil {
+	if err := e.logins.write(e.server.dir, userMapFile, e.renderUserMap(ofOneProject)); err != nil {
 		return err
 	}
 	guests, _ := listGuests(guestNetworks(e.services))
@@ -142,5 +145,5 @@ func (e *Exporter) writeAddressLogins(addr netip.Addr, services map[string]servi
 	if len(guestNetworks(services)) > 0 {
 		guests = admitAnyLogin
 	}
-	return guests + "\tusername map = " + filepath.Join(e.server.dir, name) + "\n", e.logins.write(e.server.dir, name, renderUserMap(services))
+	return guests + "\tusername map = " + filepath.Join(e.server.dir, name) + "\n", e.logins.write(e.server.dir, name, e.renderUserMap(services))
 }

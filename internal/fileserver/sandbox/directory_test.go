@@ -191,6 +191,10 @@ func TestNativeDomainLogins(t *testing.T) {
 	share, local, guest := m.newExport(cairn.ProtocolSMB, ""), m.newExport(cairn.ProtocolSMB, "local"), m.newExport(cairn.ProtocolNFS, "guest")
 	share.Rules = []cairn.AccessRule{domainRule("alice", cairn.AccessRW), domainRule(`corp\`+directorytest.Group, cairn.AccessRO)}
 	expectError(t, m.tryExport(cairn.ProtocolSMB, share), cairn.ErrNotSupported, "Active Directory")
+	// The domain's carol must retain her groups, although her name is also a login's plain name.
+	namesake := local.Rules[0]
+	namesake.ID, namesake.Who = "namesake", "team+carol"
+	local.Server, local.Rules = "server", append(local.Rules, namesake)
 	localURL, guestURL := m.export(m.box, cairn.ProtocolSMB, local)[0].URL, m.export(m.box, cairn.ProtocolSMB, guest)[0].URL
 	asLocal := func(domain, commands string) error {
 		_, err := dc.Run("smbclient", "-s", "client.conf", strings.TrimPrefix(localURL, "smb:"), "-U", domain+`\alice%`+password+"local", "-c", commands)
@@ -211,6 +215,7 @@ func TestNativeDomainLogins(t *testing.T) {
 	must(t, dc.SMB(at.URL, memberName, "alice", "put client.conf kerberos"))
 	must(t, dc.SMB(at.URL, "", "alice", "put client.conf ntlm"))
 	must(t, dc.SMB(at.URL, memberName, "carol", "get kerberos /dev/null"))
+	must(t, dc.SMB(at.URL, "", "carol", "get kerberos /dev/null"))
 	expectText(t, dc.SMB(at.URL, memberName, "carol", "put client.conf carol"), "ACCESS_DENIED")
 	expectText(t, dc.SMB(at.URL, memberName, "bob", "ls"), "ACCESS_DENIED")
 	expectText(t, dc.SMB(at.URL, "", "nobody-at-all", "ls"), "ACCESS_DENIED")
