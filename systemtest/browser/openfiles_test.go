@@ -41,7 +41,7 @@ func TestOpenFilesInBrowser(t *testing.T) {
 	s.goToPage("open/" + docs.GetId())
 	s.awaitText("main", "Open files of docs", "/budget.xlsx", "web+ann", "read and write")
 	s.checkAppearance("open-files")
-	member.perform("Close /budget.xlsx of web+ann", "cairn share close-files docs --path /budget.xlsx --login web+ann", "sure", "on")
+	member.perform("Close /budget.xlsx of web+ann", "cairn share close-files docs --path /budget.xlsx --login web+ann")
 	s.awaitText("main", "No file is open")
 	if _, err := file.Write([]byte("late")); err == nil {
 		t.Error("a closed file accepts writes")
