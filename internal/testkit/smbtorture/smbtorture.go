@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"net"
 	"net/url"
 	"os"
 	"path/filepath"
@@ -190,7 +191,29 @@ func startBaselineSamba(t *testing.T, users string, port uint16) (location func(
 	})
 	must(t, err)
 	t.Cleanup(func() { must(t, errors.Join(smbd.Kill(), os.RemoveAll(dir))) })
+	waitUntilListening(t, port)
 	return func(suite string) string { return fmt.Sprintf("smb://127.0.0.1:%d/%s", port, suite) }
+}
+
+// waitUntilListening keeps the first tests from failing on the baseline, which would exempt them.
+func waitUntilListening(t *testing.T, port uint16) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	ticker := time.NewTicker(20 * time.Millisecond)
+	defer ticker.Stop()
+	for {
+		connection, err := (&net.Dialer{}).DialContext(ctx, "tcp", fmt.Sprint("127.0.0.1:", port))
+		if err == nil {
+			must(t, connection.Close())
+			return
+		}
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			t.Fatalf("the plain Samba has not started: %v", err)
+		}
+	}
 }
 
 func must(t *testing.T, err error) {
