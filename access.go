@@ -41,6 +41,23 @@ type AccessRule struct {
 	NTHash string `json:",omitempty" since:"11"`
 	// IsSuspended is set while that user is disabled, or has no password or no role in the project.
 	IsSuspended bool `json:",omitempty" since:"11"`
+	// IsAdmin makes a writer of an SMB share an administrator of its files. HasHome gives it a folder
+	// that is closed to other users.
+	IsAdmin bool `json:",omitempty" since:"11"`
+	HasHome bool `json:",omitempty" since:"11"`
+	// Groups lists the groups of a login's user. It is set only in the rules that an exporter gets.
+	Groups []string `json:",omitempty" since:"11"`
+}
+
+// FullLevel returns the level with which the rule was requested.
+func (r *AccessRule) FullLevel() AccessLevel {
+	switch {
+	case r.IsAdmin:
+		return AccessAdmin
+	case r.HasHome:
+		return AccessHome
+	}
+	return r.Level
 }
 
 // IsIncoming reports whether the host must take the volume over before it can write.
@@ -63,10 +80,15 @@ const (
 	// AccessDomain admits SMB clients that log in to an Active Directory domain. Who is the name of
 	// a user or group, with or without "DOMAIN\" before it.
 	AccessDomain AccessKind = "domain"
+	// AccessGroup admits the users in a group of the project to an SMB share. Who is its name.
+	AccessGroup AccessKind = "group"
+	// AccessMember is the kind of the rules that Cairn derives from group rules, one for each user.
+	// They hold the user's login, and the API does not list them.
+	AccessMember AccessKind = "member"
 )
 
 // HasSecret reports whether clients authenticate with a secret that Cairn generates.
-func (k AccessKind) HasSecret() bool { return k == AccessUser || k == AccessHost }
+func (k AccessKind) HasSecret() bool { return k == AccessUser || k == AccessHost || k == AccessMember }
 
 // AccessLevel is the permission that an access rule grants.
 type AccessLevel string
@@ -75,6 +97,13 @@ type AccessLevel string
 const (
 	AccessRW AccessLevel = "rw"
 	AccessRO AccessLevel = "ro"
+)
+
+// The further levels of a request for an SMB share. A rule stores them as AccessRW and a flag,
+// because older programs know only two levels.
+const (
+	AccessAdmin AccessLevel = "admin"
+	AccessHome  AccessLevel = "home"
 )
 
 // RuleState is the state of an access rule, as in Manila. A queued rule was accepted, but the share

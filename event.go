@@ -313,6 +313,10 @@ var eventTexts = map[string]string{
 	"user.created/account":    "user %s created without a certificate",
 	"user.granted/assignment": "user %s was assigned role %s in project %s",
 	"user.granted/cluster":    "user %s was assigned role %s in the cluster",
+
+	"user.grouped":            "user %s was added to group %s of project %s",
+	"user.left":               "user %s was removed from group %s of project %s",
+	"access.skipped":          "a group rule of %s does not admit one of its users: %s",
 	"user.revoked/assignment": "user %s lost role %s in project %s",
 	"user.revoked/cluster":    "user %s lost role %s in the cluster",
 	"user.updated":            "user %s updated",

@@ -192,11 +192,12 @@ const (
 	revocationsByExpiry   = 0
 )
 
-// accountTables holds the tables of projects, revoked sessions and deleted names.
+// accountTables holds the tables of projects, revoked sessions, deleted names and groups of users.
 type accountTables struct {
 	projects    table[cairn.Project]
 	revocations table[revocation]
 	tombstones  table[tombstone]
+	memberships table[cairn.Membership]
 }
 
 func newAccountTables() accountTables {
@@ -205,7 +206,8 @@ func newAccountTables() accountTables {
 		revocations: newTable(TableRevocations, func(r *revocation) string { return revocationKey(r.User, r.ID) }, indexedBy(
 			func(r *revocation) string { return sortableNumberKey(uint64(r.ExpiresAt)) }),
 			rowCountsByKey(func(r *revocation) string { return r.User })),
-		tombstones: newTable(TableTombstones, func(t *tombstone) string { return tombstoneKey(t.Kind, t.Name) }),
+		tombstones:  newTable(TableTombstones, func(t *tombstone) string { return tombstoneKey(t.Kind, t.Name) }),
+		memberships: newMembershipTable(),
 	}
 }
 

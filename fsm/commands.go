@@ -216,6 +216,8 @@ const (
 
 	OpRecordClock Op = 246
 
+	OpUpdateUserGroup Op = 235
+
 	OpReportComparison   Op = 218
 	OpFinishVerification Op = 219
 )
@@ -402,6 +404,8 @@ var ops = map[Op]func() Command{
 
 	OpReportComparison:   func() Command { return new(ReportComparison) },
 	OpFinishVerification: func() Command { return new(FinishVerification) },
+
+	OpUpdateUserGroup: func() Command { return new(UpdateUserGroup) },
 
 	OpPutAlert:    func() Command { return new(PutAlert) },
 	OpDeleteAlert: func() Command { return new(DeleteAlert) },

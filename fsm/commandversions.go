@@ -78,6 +78,8 @@ func Version(c Command) uint32 {
 		introduced = stateBackupsVersion
 	case OpReportComparison, OpFinishVerification:
 		introduced = VerificationVersion
+	case OpUpdateUserGroup:
+		introduced = UserGroupsVersion
 	case OpRecordClock:
 		introduced = clockVersion
 	case OpRecoverQuorum:

@@ -168,6 +168,7 @@ func (c *UpdateAccount) updateLogins(tx *Tx) error {
 		for _, rule := range rules {
 			tx.updateJoinedRule(rule, user, c.NTHash)
 		}
+		tx.applyMemberships(project, nil) // Group rules can now admit the user.
 	}
 	return nil
 }

@@ -17,7 +17,9 @@ import (
 
 func isValidSecret(s cairn.Secret) bool { return len(s.Salt) > 0 && len(s.Hash) > 0 }
 
-func hasLogin(r *cairn.AccessRule) bool { return r.Kind == cairn.AccessUser && r.Initiator != "" }
+func hasLogin(r *cairn.AccessRule) bool {
+	return (r.Kind == cairn.AccessUser || r.Kind == cairn.AccessMember) && r.Initiator != ""
+}
 
 // loginWithoutSuffix returns the rule's login without the numeric suffix that makes it unique,
 // which is the user's cairn.Login.

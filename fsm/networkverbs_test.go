@@ -212,6 +212,10 @@ func renderNetworkTableRow(v *View, c Change) (row string, isNetworkTable bool) 
 		return renderRowIfNotNil(getRow(v.repositories, c.Key), func(r *cairn.RepositoryState) string {
 			return fmt.Sprintf("repository %s: version=%d damage=%q", r.Name, r.Version, r.Damage)
 		}), true
+	case TableMemberships:
+		return renderRowIfNotNil(getRow(v.memberships, c.Key), func(m *cairn.Membership) string {
+			return fmt.Sprintf("user %s is in group %s of %s", m.User, m.Group, m.Project)
+		}), true
 	case TableAlerts:
 		return renderRowIfNotNil(v.Alert(c.Key), func(a *cairn.Alert) string { return fmt.Sprintf("alert %s: %d reported", a.Name, len(a.Reported)) }), true
 	case TableSettings:

@@ -106,6 +106,7 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 			putRow(tx, tx.users, &row)
 		}
 	}
+	tx.removeUserGroups(c.ID)
 	tx.removeProjectTokens("", c.ID)
 	removeRow(tx, tx.projects, string(c.ID))
 	putRow(tx, tx.tombstones, &tombstone{cairn.KindProject, string(c.ID)})

@@ -161,7 +161,7 @@ func renderShareTableRow(v *View, c Change) string {
 		})
 	case TableRules:
 		return renderRowIfNotNil(getRow(v.rules, c.Key), func(r *cairn.AccessRule) string {
-			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, ruleIdempotencyTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.Level, r.State)
+			text := fmt.Sprintf("access %s to %s: %s %s %s %s", r.ID, ruleIdempotencyTarget(r.Share, r.Snapshot), r.Kind, r.Who, r.FullLevel(), r.State)
 			if r.Account != "" {
 				text += fmt.Sprintf(", logs in as %s with %q of user %s, suspended=%t", r.Initiator, r.NTHash, r.Account, r.IsSuspended)
 			} else if r.Kind == cairn.AccessUser && r.Initiator != "" {

@@ -106,7 +106,7 @@ func (r *report) markRuleEnforced(to ruleTarget, rule *cairn.AccessRule) {
 	case cairn.RuleApplying, cairn.RuleUpdating, cairn.RuleError:
 		row.State = cairn.RuleActive
 		putRow(r.Tx, r.rules, &row)
-		r.emitAccessEvent("access.applied", to, row.Kind, row.Who, row.Level, to.ref())
+		r.emitAccessEvent("access.applied", to, row.Kind, row.Who, row.FullLevel(), to.ref())
 	}
 }
 

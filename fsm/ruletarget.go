@@ -74,7 +74,7 @@ func (tx *Tx) findRuleTarget(share cairn.ShareID, snapshot cairn.SnapshotID) (to
 
 // checkRule rejects a rule that can never be applied, and converts Who to its canonical form.
 func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
-	if err := checkID(cairn.KindRule, r.ID); err != nil {
+	if err := cmp.Or(checkID(cairn.KindRule, r.ID), tx.checkOfficeRule(to, r)); err != nil {
 		return err
 	}
 	switch {
@@ -104,6 +104,8 @@ func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 		}
 		r.Initiator = cairn.Login(to.share.Project, r.Who)
 		return cairn.CheckLogin(r.Who)
+	case cairn.AccessGroup:
+		return nil
 	case cairn.AccessDomain:
 		if tx.hasVersion(ShareNetworksVersion) {
 			return checkDomainRule(to, r.Who)

@@ -50,6 +50,7 @@ const (
 	TableSettings       Table = "settings"
 	TableRepositories   Table = "repositories"
 	TableAlerts         Table = "alerts"
+	TableMemberships    Table = "memberships"
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
@@ -153,6 +154,7 @@ const (
 	rulesByUID            = 3
 	rulesNotActive        = 4
 	rulesByAccount        = 5
+	groupRulesByProject   = 6
 	tasksByProject        = 0
 	tasksByID             = 1
 	tasksByParent         = 2
@@ -280,7 +282,7 @@ func newShareTables() shareTables {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
 			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive,
-			accountIndexKey),
+			accountIndexKey, groupRuleIndexKey),
 			taskOwnerKey(func(r *cairn.AccessRule) string { return string(r.Share) }),
 			projectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
 				return len(r.Who) + len(r.Initiator) + len(r.Account) + len(r.NTHash) + pairBytes(r.Metadata) + pairBytes(r.Annotations)
@@ -385,7 +387,7 @@ func (v *View) tables() []*rawTable {
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
 		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw, v.repositories.raw,
-		v.alerts.raw,
+		v.alerts.raw, v.memberships.raw,
 	}
 }
 
@@ -409,7 +411,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.unplaced, mode),
 		},
 		historyTables: historyTables{cloneTable(v.events, mode), cloneTable(v.requests, mode), cloneTable(v.horizons, mode), cloneTable(v.ended, mode)},
-		accountTables: accountTables{cloneTable(v.projects, mode), cloneTable(v.revocations, mode), cloneTable(v.tombstones, mode)},
+		accountTables: accountTables{cloneTable(v.projects, mode), cloneTable(v.revocations, mode), cloneTable(v.tombstones, mode), cloneTable(v.memberships, mode)},
 		networkTables: v.networkTables.clone(mode),
 	}
 }

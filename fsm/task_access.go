@@ -53,7 +53,7 @@ func setAccessOperation() *Operation {
 		Runner:    RunByReplicas,
 		Steps:     []string{applyingRules},
 		Activity:  "changing access",
-		requests:  []Command{&SetAccess{}},
+		requests:  []Command{&SetAccess{}, &UpdateUserGroup{}},
 		succeeds:  "the active replica enforces the change",
 		noReturn:  "the request",
 		effect:    changesRules,
@@ -212,7 +212,7 @@ func (c *AllowAccess) grant(tx *Tx) (string, error) {
 		tx.admitIncomingHost(to, row) // No other host excludes it any longer.
 		changed = true
 	}
-	if changed {
+	if rule.Kind == cairn.AccessGroup && tx.deriveMemberRules(to) || changed {
 		tx.updateAllDesiredStates(to.share.ID, nil)
 	}
 	if len(rule.Metadata)+len(rule.Annotations) > 0 {
@@ -241,7 +241,8 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 	case old != nil:
 		row.ID, row.CreatedAt = old.ID, old.CreatedAt
 	}
-	row.Level, row.Share, row.Snapshot = rule.Level, to.share.ID, to.snapshotID()
+	row.Share, row.Snapshot = to.share.ID, to.snapshotID()
+	copyLevel(&row, rule)
 	if !row.Kind.HasSecret() {
 		row.Secret = cairn.Secret{}
 	}
@@ -253,7 +254,7 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 		row.CreatedAt = tx.meta.At
 	}
 	tx.queueRuleChange(to, &row, cairn.RuleQueuedToApply)
-	tx.emitAccessEvent("access.allowed", to, row.Kind, row.Who, row.Level, to.ref())
+	tx.emitAccessEvent("access.allowed", to, row.Kind, row.Who, row.FullLevel(), to.ref())
 	return row.ID, true, nil
 }
 
@@ -266,7 +267,7 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 		return string(c.Rule), nil
 	}
 	rule := tx.Rule(c.Rule)
-	if rule == nil {
+	if rule == nil || rule.Kind == cairn.AccessMember {
 		return "", notFoundError(cairn.KindRule, c.Rule)
 	}
 	if rule.State.Denied() {
@@ -280,6 +281,9 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	tx.denyRule(to, rule)
+	if rule.Kind == cairn.AccessGroup {
+		tx.deriveMemberRules(to)
+	}
 	tx.updateAllDesiredStates(to.share.ID, nil)
 	return string(c.Rule), nil
 }
@@ -327,12 +331,12 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 		anyChanged = anyChanged || changed
 	}
 	for _, rule := range before {
-		if !kept[rule.ID] && !rule.State.Denied() {
+		if !kept[rule.ID] && !rule.State.Denied() && rule.Kind != cairn.AccessMember {
 			tx.denyRule(to, rule)
 			anyChanged = true
 		}
 	}
-	if anyChanged {
+	if tx.deriveMemberRules(to) || anyChanged {
 		tx.updateAllDesiredStates(c.Share, nil)
 	}
 	return string(c.Share), tx.checkRulesPerShareLimit(to.share, count)
@@ -356,13 +360,13 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 		row.Machine, old = rule.Machine, &row
 		putRow(tx, tx.rules, old)
 	}
-	if old == nil || old.State.Denied() || old.State == cairn.RuleError || old.Level == rule.Level {
+	if old == nil || old.State.Denied() || old.State == cairn.RuleError || hasSameLevel(old, rule) {
 		return tx.grantRule(to, old, rule)
 	}
 	row := *old
-	row.Level = rule.Level
+	copyLevel(&row, rule)
 	tx.updateRule(to, &row)
-	tx.emitAccessEvent("access.changed", to, row.Kind, row.Who, row.Level, to.ref())
+	tx.emitAccessEvent("access.changed", to, row.Kind, row.Who, row.FullLevel(), to.ref())
 	return row.ID, true, nil
 }
 

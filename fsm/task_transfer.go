@@ -173,6 +173,11 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 	for _, old := range slices.Collect(tx.allRulesOf(s.ID)) {
 		row := *old
 		row.Project = s.Project
+		if (row.Kind == cairn.AccessGroup || row.Kind == cairn.AccessMember) && !row.State.Denied() {
+			tx.denyRule(tx.ruleTargetOf(&row), &row) // The group stays in its project.
+			tx.updateAllDesiredStates(s.ID, nil)
+			continue
+		}
 		if !hasLogin(&row) || row.State.Denied() {
 			putRow(tx, tx.rules, &row)
 			continue

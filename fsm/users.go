@@ -74,6 +74,7 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 		return "", lastAdminError(c.Name)
 	}
 	tx.removeTokensAndGrants(c.Name)
+	tx.removeMemberships(c.Name)
 	if tx.hasVersion(accountsVersion) {
 		tx.removeRevocations(c.Name)
 		putRow(tx, tx.tombstones, &tombstone{cairn.KindUser, c.Name})

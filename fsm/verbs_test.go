@@ -318,6 +318,12 @@ var verbs = map[string]func(*story, *args) Command{
 	"deny": func(s *story, a *args) Command {
 		return &DenyAccess{cairn.RuleID(a.positionalArg(0)), cairn.ShareID(a.takeValue("fenced", ""))}
 	},
+	"user-group": func(_ *story, a *args) Command {
+		users := func(key string) []string {
+			return strings.FieldsFunc(a.takeValue(key, ""), func(r rune) bool { return r == ',' })
+		}
+		return &UpdateUserGroup{cairn.ProjectID(a.positionalArg(0)), a.positionalArg(1), users("add"), users("remove")}
+	},
 	"reset-password": func(s *story, a *args) Command {
 		c := &ResetPassword{Rule: cairn.RuleID(a.positionalArg(0))}
 		if !a.hasFlag("secretless") {
@@ -436,6 +442,9 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 	r := cairn.AccessRule{
 		ID: cairn.RuleID(a.takeValue("id", "a"+formatCount(int64(s.rules)))), Share: share, Snapshot: snapshot,
 		Kind: cairn.AccessKind(words[0]), Who: words[1], Level: cairn.AccessLevel(words[2]),
+	}
+	if r.IsAdmin, r.HasHome = r.Level == cairn.AccessAdmin, r.Level == cairn.AccessHome; r.IsAdmin || r.HasHome {
+		r.Level = cairn.AccessRW
 	}
 	if r.Kind.HasSecret() && !slices.Contains(words, "secretless") {
 		r.Secret = cairn.Secret{Salt: []byte{1}, Hash: hashOf(string(r.ID))}

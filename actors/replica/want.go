@@ -208,6 +208,12 @@ func (w *Want) collectRules(v *fsm.View, snapshot cairn.SnapshotID) []cairn.Acce
 		}
 		r := *rule
 		r.State, r.CreatedAt, r.Project = "", 0, ""
+		if r.Kind == cairn.AccessMember {
+			r.Kind = cairn.AccessUser
+		}
+		if r.Account != "" {
+			r.Groups = v.GroupsOfUser(w.Share.Project, r.Account)
+		}
 		rules = append(rules, r)
 	}
 	return rules

@@ -220,9 +220,9 @@ export const actions = defineActions('share', {
     minRole: 'member', label: 'Allow', call: 'AccessService/AllowAccess',
     title: on => `Allow access to ${on.name}`,
     fields: () => [
-      { name: 'kind', label: 'Kind', options: [['ip', 'address or network'], ['user', 'user with a password'], ['cert', 'certificate'], ['domain', 'user or group of a domain']] },
+      { name: 'kind', label: 'Kind', options: [['ip', 'address or network'], ['user', 'user with a password'], ['cert', 'certificate'], ['group', 'group of users (SMB)'], ['domain', 'user or group of a domain']] },
       { name: 'who', label: 'Who', required: true, autofocus: true, hint: 'such as 10.1.0.0/16, or a name' },
-      { name: 'level', label: 'Access', options: [['rw', 'read and write'], ['ro', 'read']] },
+      { name: 'level', label: 'Access', options: [['rw', 'read and write'], ['ro', 'read'], ['admin', 'administer the files (SMB)'], ['home', 'home folder (SMB)']] },
     ],
     request: (on, { kind, who, level }) => ({ target: { share: on.id }, kind, who, level }),
     cliArgs: (on, { kind, who, level }) => ['access', 'allow', bareName(on), kind, who || 'WHO', level, ...on.flags],

@@ -110,8 +110,8 @@ function formatLag(milliseconds, bytes) {
   return formatDuration(Number(milliseconds ?? 0)) + (Number(bytes ?? 0) > 0 ? `, ${formatSize(bytes)}` : '');
 }
 
-const ruleCells = ({ level, state, suspended }) => [
-  level === 'rw' ? 'read and write' : 'read',
+const ruleCells = ({ level, role, state, suspended }) => [
+  { admin: 'administer the files', home: 'home folder' }[role] ?? (level === 'rw' ? 'read and write' : 'read'),
   suspended && state === 'active' ? statusMark('off', 'suspended') : statusMark(state === 'active' ? 'good' : state === 'error' ? 'bad' : 'busy', state.replaceAll('_', ' '))];
 
 function renderAccessRules(answer, shareButton) {

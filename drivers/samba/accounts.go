@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -50,11 +52,19 @@ func domainSID(cluster string) string {
 func renderAccountFiles(accounts []Account) (passwd, groups, secrets []byte) {
 	var users, hashes bytes.Buffer
 	fmt.Fprintf(&users, "root:x:0:0::/:/bin/false\n%s:x:65534:%d::/:/bin/false\n", guestUser, loginGID)
+	members := make(map[string][]string)
 	for _, a := range accounts {
+		for group := range strings.FieldsSeq(a.groups) {
+			members[group] = append(members[group], a.Name)
+		}
 		fmt.Fprintf(&users, "%s:x:%d:%d::/:/bin/false\n", a.Name, a.uid(), loginGID)
 		fmt.Fprintf(&hashes, "%s:%d:%s:%X:[U          ]:LCT-00000001:\n", a.Name, a.uid(), strings.Repeat("X", 32), a.ntHash())
 	}
-	return users.Bytes(), fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", loginGID), hashes.Bytes()
+	groups = fmt.Appendf(nil, "root:x:0:\ncairn:x:%d:\n", loginGID)
+	for _, group := range slices.Sorted(maps.Keys(members)) {
+		groups = fmt.Appendf(groups, "%s:x:%d:%s\n", group, cairn.UserGroupGID(group), strings.Join(members[group], ","))
+	}
+	return users.Bytes(), groups, hashes.Bytes()
 }
 
 // guestUser is the account for clients that ip rules admit.

@@ -111,6 +111,7 @@ func (e *Exporter) warn(id drivers.ExportID, warning error) {
 func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec, s settings, endWait func()) {
 	for attempt, backoff := 1, minConversionPause; ; attempt++ {
 		started := time.Now()
+		openHomes, rootErr := prepareRoot(s.root, e.config.Cluster, s.access)
 		result, err := convertPermissions(ctx, s.root, e.config.Cluster, spec.Share, s.access, func(isUsable bool) {
 			if attempt == 1 {
 				e.warn(spec.ID, errors.New("the access lists of existing files are still being converted; until then, closing a folder can leave its files open"))
@@ -140,6 +141,12 @@ func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec
 			pause, backoff = backoff, min(2*backoff, maxConversionPause)
 			e.config.Logger.Warn("samba: cannot convert the permissions of existing files", "share", spec.Share, "error", err, "retry", pause)
 			err = fmt.Errorf("existing files cannot be converted, so users may be denied access, and closing a folder can leave its files open: %w", err)
+		case rootErr != nil:
+			err = rootErr
+		case len(openHomes) > 0:
+			err = fmt.Errorf("home folders existed already, and are open to everyone: %d, such as %s; an administrator must close or rename them", len(openHomes), openHomes[0])
+		case result.closed > 0:
+			err = fmt.Errorf("files or folders of a Unix group stay closed to the share's users: %d, such as %s; only an administrator of the share can open them", result.closed, result.firstClosed)
 		case result.exposed > 0:
 			err = fmt.Errorf("files or folders give Everyone full control, even if their folder is closed: %d, such as %s", result.exposed, result.firstExposed)
 		}

@@ -53,6 +53,9 @@ type conversionResult struct {
 	// exposed counts the files and directories that would stay open if a user closed their folder.
 	exposed      int
 	firstExposed string
+	// closed counts the private ones that were meant for several people, because their group may read.
+	closed      int
+	firstClosed string
 }
 
 // convertPermissions lets the clients use the files below root, unless the root's tag shows that
@@ -81,7 +84,10 @@ func convertPermissions(ctx context.Context, root, cluster string, share cairn.S
 	if tags[inheritedTag] != nil { // Since that walk, only users can have exposed a file.
 		c.exposed = 0
 	}
-	if err == nil && c.exposed == 0 {
+	if tags[inheritedTag] != nil || len(access.admins) > 0 {
+		c.closed = 0
+	}
+	if err == nil && c.exposed+c.closed == 0 {
 		err = setAttribute(top.FD(), inheritedTag, goal[:])
 	}
 	if err == nil && !isUsable {
@@ -137,7 +143,7 @@ func (c *converter) convertTree(ctx context.Context, top *tree.Dir) error {
 	const maxWalks = 5
 	for range maxWalks {
 		before := c.changes - c.recurring
-		c.private, c.exposed = 0, 0
+		c.private, c.exposed, c.closed = 0, 0, 0
 		err := tree.Walk(ctx, top, c)
 		if err == nil {
 			err = c.leaveFolder(top, ".", nil)
@@ -170,6 +176,11 @@ func (c *converter) Visit(n *tree.Node) (into bool, _ error) {
 	})
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EXDEV) { // Other mounts are not part of the share.
 		return false, nil
+	}
+	if isPrivate(&n.Stat) && n.Stat.Mode&unix.S_IRGRP != 0 && n.Stat.Gid != 0 {
+		if c.closed++; c.closed == 1 {
+			c.firstClosed = tree.Short(n.Path())
+		}
 	}
 	if c.hasFiles = true; err != nil {
 		c.blockParent()

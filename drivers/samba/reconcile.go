@@ -182,7 +182,7 @@ func (e *Exporter) writeConfigFiles() error {
 	if err := write(revokedFile, revoked, 0o600); err != nil {
 		return err
 	}
-	if err := errors.Join(e.writeLoginFiles(), e.writeAddressConfigs()); err != nil {
+	if err := errors.Join(e.writeLoginFiles(), e.writeLimits(), e.writeAddressConfigs()); err != nil {
 		return err
 	}
 	return write(configFile, e.config.renderSMBConf(e.server.dir, e.services, e.aliases, e.domain), 0o600)

@@ -73,6 +73,7 @@ type exportState struct {
 
 	revocations revocations
 	logins      loginFiles
+	limits      map[string]string // the stored share permissions, by the section's lowercase name
 
 	domain        *Domain // nil for a standalone server
 	domainFailure error   // see SetDomainFailure
@@ -103,6 +104,7 @@ func New(config Config) (*Exporter, error) {
 			record: record.New(), settings: make(map[drivers.ExportID]settings), accounts: make(map[string]Account), services: make(map[string]service),
 			draining: make(map[string]section), mounts: make(map[string]bindMount), versions: make(map[string]version),
 			space: make(map[string]string), aliases: make(map[string]alias), addressConfigs: make(map[netip.Addr]string),
+			limits: make(map[string]string),
 		},
 	}
 	e.daemon.Supervise = func(ctx context.Context) {
@@ -153,7 +155,7 @@ func (c Config) createRunDir() (string, error) {
 	// Each smbd process runs as the user that it serves, so the login group needs access. Other
 	// users of the machine get none.
 	err = errors.Join(os.Symlink(dir, link), os.Mkdir(filepath.Join(dir, admissionDir), 0o700), os.Mkdir(filepath.Join(dir, rootsDir), 0o711),
-		os.Mkdir(filepath.Join(dir, versionsDir), 0o711),
+		os.Mkdir(filepath.Join(dir, versionsDir), 0o711), os.Mkdir(filepath.Join(dir, limitsDir), 0o700),
 		os.WriteFile(filepath.Join(dir, preexecFile), []byte(preexecScript), 0o600),
 		os.WriteFile(filepath.Join(dir, postexecFile), []byte(postexecScript), 0o600),
 		os.Mkdir(filepath.Join(dir, spaceDir), 0o711), os.WriteFile(filepath.Join(dir, spaceDir, spaceScriptFile), []byte(spaceScript), 0o755),

@@ -119,7 +119,7 @@ func (s *server) resetStateDirs(ctx context.Context, domain *Domain) error {
 		}
 	}
 	private := filepath.Join(s.dir, "private")
-	if err := os.Chmod(private, 0o700); err != nil {
+	if err := errors.Join(os.Chmod(private, 0o700), s.linkLimits()); err != nil {
 		return err
 	}
 	if domain != nil {

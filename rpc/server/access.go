@@ -103,6 +103,7 @@ func (s *accessService) AllowAccess(ctx context.Context, req *pb.AllowAccessRequ
 		return nil, objectDeletedError(cairn.KindRule, out.id)
 	case out.isDryRun:
 		changed := *row
+		changed.IsAdmin, changed.HasHome = rule.IsAdmin, rule.HasHome
 		changed.Level, changed.Metadata, changed.Annotations = rule.Level, updatedPairs(row.Metadata, rule.Metadata, nil), updatedPairs(row.Annotations, rule.Annotations, nil)
 		row = &changed
 	case row.Secret.Matches(password):
@@ -221,7 +222,11 @@ func parseAccessRules(req *pb.SetAccessRequest) ([]cairn.AccessRule, error) {
 	}
 	rules := make([]cairn.AccessRule, 0, len(req.GetRules()))
 	for _, r := range req.GetRules() {
-		rule, err := parseAccessRule(r.GetKind(), r.GetWho(), r.GetLevel(), req.GetTarget().GetSnapshot() != "")
+		level := r.GetLevel()
+		if level == string(cairn.AccessRW) {
+			level = cmp.Or(r.GetRole(), level)
+		}
+		rule, err := parseAccessRule(r.GetKind(), r.GetWho(), level, req.GetTarget().GetSnapshot() != "")
 		if err != nil {
 			return nil, err
 		}
@@ -260,7 +265,7 @@ func (s *accessService) ListAccess(ctx context.Context, req *pb.ListAccessReques
 
 // findRuleByID finds an access rule or an attachment of a share that the caller may see.
 func (c *caller) findRuleByID(v *fsm.View, id string) (*cairn.AccessRule, error) {
-	if rule := v.Rule(cairn.RuleID(strings.ToLower(id))); rule != nil && c.canFindShare(v.Share(rule.Share)) {
+	if rule := v.Rule(cairn.RuleID(strings.ToLower(id))); rule != nil && rule.Kind != cairn.AccessMember && c.canFindShare(v.Share(rule.Share)) {
 		return rule, nil
 	}
 	return nil, fmt.Errorf("access rule %s: %w", quoteTruncated(id), cairn.ErrNotFound)

@@ -263,7 +263,7 @@ func remediationAdvice(c cairn.Condition) string {
 		}
 		return "repair the standby's pool or follow its error; unless it has diverged data, you can replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
 	case cairn.LoopPermissions.Reason():
-		return "wait for the conversion, or fix its error; for files that stay open, select 'Replace all child object permission entries' on their folder in Windows; the node checks again by itself"
+		return "wait for the conversion, or fix its error; for files that stay open, select 'Replace all child object permission entries' on their folder in Windows; for closed ones, add a rule with the level admin; the node checks again by itself"
 	case cairn.LoopFlush.Reason():
 		return "extend or repair the pool; then detach all hosts, attach them again, and check their file systems: cairn volume detach --help"
 	case cairn.LoopReplication.Reason():

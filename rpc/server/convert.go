@@ -253,13 +253,18 @@ func rulePB(r *cairn.AccessRule) *pb.AccessRule {
 	if r.Kind == cairn.AccessUser {
 		rule.Login, rule.Account, rule.Suspended = r.Initiator, r.Account, r.IsSuspended
 	}
+	if level := r.FullLevel(); level != r.Level {
+		rule.Role = string(level)
+	}
 	return rule
 }
 
 func rulesPB(v *fsm.View, share cairn.ShareID, snapshot cairn.SnapshotID) []*pb.AccessRule {
 	var out []*pb.AccessRule
 	for r := range v.RulesOf(share, snapshot) {
-		out = append(out, rulePB(r))
+		if r.Kind != cairn.AccessMember {
+			out = append(out, rulePB(r))
+		}
 	}
 	return out
 }

@@ -197,6 +197,9 @@ var methods = map[string]methodPolicy{
 	pb.AccessService_GetAccess_FullMethodName:     {cairn.UserReader, scopeProject, localRead},
 	pb.AccessService_UpdateAccess_FullMethodName:  {cairn.UserMember, scopeProject, leaderChange},
 
+	pb.AccessService_UpdateUserGroup_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.AccessService_ListUserGroups_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
+
 	pb.AnnotationService_Annotate_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
 	pb.AnnotationService_PutDocument_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},
 	pb.AnnotationService_GetDocument_FullMethodName:    {cairn.UserReader, scopeProject, localRead},

@@ -26,6 +26,7 @@ func ruleNotes(v *fsm.View, existing []cairn.AccessRule, given ...cairn.AccessRu
 				notes = append(notes, note)
 			}
 		}
+		notes = append(notes, groupOverrideNotes(v, given)...)
 	default:
 		notes = overriddenRuleNotes(existing, given)
 	}

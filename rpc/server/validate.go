@@ -176,11 +176,14 @@ func parseAccessRule(kind, who, level string, isSnapshot bool) (cairn.AccessRule
 	if level == "" && isSnapshot {
 		rule.Level = cairn.AccessRO
 	}
+	if rule.IsAdmin, rule.HasHome = rule.Level == cairn.AccessAdmin, rule.Level == cairn.AccessHome; rule.IsAdmin || rule.HasHome {
+		rule.Level = cairn.AccessRW
+	}
 	switch {
 	case rule.Level != cairn.AccessRW && rule.Level != cairn.AccessRO:
-		return rule, fmt.Errorf("access level %s: want rw or ro: %w", quoteTruncated(level), cairn.ErrInvalid)
+		return rule, fmt.Errorf("access level %s: want rw or ro, or for SMB admin or home: %w", quoteTruncated(level), cairn.ErrInvalid)
 	case isSnapshot && rule.Level == cairn.AccessRW:
-		return rule, fmt.Errorf("access level rw: a snapshot can only be read; use ro: %w", cairn.ErrInvalid)
+		return rule, fmt.Errorf("access level %s: a snapshot can only be read; use ro: %w", level, cairn.ErrInvalid)
 	}
 	var err error
 	rule.Who, err = parseAccessRuleClient(rule.Kind, who)
@@ -202,6 +205,8 @@ func parseAccessRuleClient(kind cairn.AccessKind, who string) (string, error) {
 		return prefix.String(), nil
 	case cairn.AccessUser:
 		return who, cairn.CheckName("user", who)
+	case cairn.AccessGroup:
+		return who, cairn.CheckUserGroup(who)
 	case cairn.AccessCert:
 		if who == "" || len(who) > cairn.MaxNameLength || strings.ContainsFunc(who, unicode.IsControl) {
 			return "", fmt.Errorf("common name %s: want 1 to %d printable bytes: %w", quoteTruncated(who), cairn.MaxNameLength, cairn.ErrInvalid)
@@ -210,7 +215,7 @@ func parseAccessRuleClient(kind cairn.AccessKind, who string) (string, error) {
 	case cairn.AccessDomain:
 		return who, checkBytes("domain account", who, cairn.MaxNameLength)
 	}
-	return "", fmt.Errorf("access kind %s: want ip, user, domain or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
+	return "", fmt.Errorf("access kind %s: want ip, user, group, domain or cert: %w", quoteTruncated(string(kind)), cairn.ErrInvalid)
 }
 
 // shortenAddressParseError returns a shorter error if the client address that failed to parse is

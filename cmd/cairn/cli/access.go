@@ -21,7 +21,7 @@ var ruleView = view[*pb.AccessRule]{
 	columns: []Column[*pb.AccessRule]{
 		{Header: "KIND", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetKind() }},
 		{Header: "WHO", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetWho() }},
-		{Header: "LEVEL", Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetLevel() }},
+		{Header: "LEVEL", Cell: func(_ formatter, r *pb.AccessRule) string { return cmp.Or(r.GetRole(), r.GetLevel()) }},
 		{Header: "STATE", Cell: func(_ formatter, r *pb.AccessRule) string { return formatRuleState(r) }},
 		{Header: "AGE", Cell: func(f formatter, r *pb.AccessRule) string { return f.formatAge(r.GetCreatedAt()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, r *pb.AccessRule) string { return r.GetId() }},
@@ -39,16 +39,18 @@ func formatRuleState(r *pb.AccessRule) string {
 }
 
 var (
-	kindArg  = arg{"KIND", completeFixed("ip", "user", "cert", "domain")}
+	kindArg  = arg{"KIND", completeFixed("ip", "user", "group", "cert", "domain")}
 	whoArg   = arg{name: "WHO"}
-	levelArg = arg{"LEVEL", completeFixed("rw", "ro")}
+	levelArg = arg{"LEVEL", completeFixed("rw", "ro", "admin", "home")}
 )
 
 const passwordHelp = `
 
-KIND is ip (WHO is an address or CIDR), user (a name), cert (the common name of a certificate) or, for SMB, domain (a user
-or group of Active Directory). Cairn generates a password for each new rule of kind user and shows it only once, because it
-stores only a hash. Over SMB, a user of the cluster who has a role in the share's project uses its own password instead.`
+KIND is ip (WHO is an address or CIDR), user (a name), cert (the common name of a certificate) or, for SMB, group (of the
+project's users) or domain (a user or group of Active Directory).
+
+Cairn generates a password for each new rule of kind user and shows it only once, because it stores only a hash. Over SMB, a
+user of the cluster who has a role in the share's project uses its own password instead.`
 
 func (a *App) newAccessCmd() *cobra.Command {
 	return a.newParentCommand("access", "Access rules of shares", a.newAccessAllowCmd(), a.newAccessDenyCmd(), a.newAccessSetCmd(), a.newAccessResetPasswordCmd(), a.newAccessListCmd())
@@ -72,11 +74,17 @@ func (a *App) newAccessAllowCmd() *cobra.Command {
 	return password.addTo(a.newCommand(commandSpec{
 		use: "allow", args: []arg{shareArg, kindArg, whoArg, levelArg}, short: "Give a client access to a share",
 		long: `Give a client access to a share. LEVEL is rw (read and write) or ro (read only). If the client already has access, its
-level changes and its password stays the same.` + passwordHelp + chosenPasswordHelp,
+level changes and its password stays the same.
+
+Users and groups of an SMB share can have two further levels, which include rw. With admin they can open all files, and set
+owners and access lists. With home each user gets a closed folder with its name. While a share has a rule with one of these
+levels, only admin can change lists and owners, and users see only what they can open.` + passwordHelp + chosenPasswordHelp,
 		example: `
 cairn access allow docs ip 10.0.0.0/8 ro
 cairn access allow docs user alice rw
-cairn access allow docs user bob rw --password`,
+cairn access allow docs user bob rw --password
+cairn access allow docs user ann admin
+cairn access allow homes group staff home`,
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			return allowAccess(ctx, r, r.newAccessRuleTarget(args[0], ""), args[1], args[2], args[3], &password)

@@ -203,6 +203,9 @@ func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool 
 		return err
 	}
 	share := resp.GetShare()
+	if share.GetProtocol() == string(cairn.ProtocolSMB) {
+		r.notef("files that not every Unix user can read stay closed over SMB, except to a rule with the level admin; to open them to all, run chmod -R o+rX on them before the first rule")
+	}
 	if !r.printIfDryRun("manage %[2]s in pool %[3]s as %[1]s", shareRef(share), in.GetObject(), pool) {
 		if err := r.waitForServerOf(ctx, share); err != nil {
 			return err

@@ -26,7 +26,7 @@ func userRef(u *pb.User) string { return string(cairn.KindUser) + "/" + u.GetNam
 func (a *App) newUserCmd() *cobra.Command {
 	return a.newParentCommand("user", "Users of the cluster", a.newUserCreateCmd(), a.newUserLoginCmd(), a.newUserRefreshCmd(), a.newUserListCmd(), a.newUserDeleteCmd(),
 		a.newUserAddCmd(), a.newUserShowCmd(), a.newUserSetCmd(), a.newUserDisableCmd(), a.newUserEnableCmd(),
-		a.newUserPasswordCmd(), a.newUserGrantCmd(), a.newUserRevokeCmd(), a.newUserRolesCmd(), a.newUserTokenCmd())
+		a.newUserPasswordCmd(), a.newUserGrantCmd(), a.newUserRevokeCmd(), a.newUserRolesCmd(), a.newUserTokenCmd(), a.newUserGroupCmd())
 }
 
 // userOptions holds the argument and flags of cairn user create.

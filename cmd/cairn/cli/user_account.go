@@ -20,6 +20,7 @@ import (
 type accountOptions struct {
 	role, project, passwordFile string
 	isAdmin, generatesPassword  bool
+	groups                      []string
 }
 
 func (a *App) newUserAddCmd() *cobra.Command {
@@ -42,6 +43,7 @@ cairn user add bob --role admin --password-file -`,
 	})
 	cmd.Flags().StringVar(&in.role, "role", "", "admin, member or reader (default: member with --project, otherwise none)")
 	cmd.Flags().StringVar(&in.project, "project", "", "project of a member or reader")
+	cmd.Flags().StringSliceVar(&in.groups, "group", nil, "add the user to this `GROUP` of the project; can be repeated")
 	cmd.Flags().BoolVar(&in.isAdmin, "admin", false, "the same as --role admin")
 	cmd.Flags().BoolVar(&in.generatesPassword, "generate-password", false, "set a random password and print it")
 	cmd.Flags().StringVar(&in.passwordFile, "password-file", "", "`FILE` with the password; - prompts for it, or reads stdin")
@@ -93,7 +95,7 @@ func (r *runner) readInitialPassword(ctx context.Context, o *accountOptions) (st
 // nothing, and the error names the command that finishes the job.
 func (r *runner) addUser(ctx context.Context, name string, o *accountOptions) error {
 	grant, err := o.parseGrant(name)
-	if err != nil {
+	if err := cmp.Or(err, o.checkGroups(name)); err != nil {
 		return err
 	}
 	password, err := r.readInitialPassword(ctx, o)
@@ -117,6 +119,7 @@ func (r *runner) addUser(ctx context.Context, name string, o *accountOptions) er
 		if grantErr = r.giveRole(ctx, grant); grantErr == nil {
 			resp.User.Roles = append(resp.User.Roles, grant)
 			line += " as " + formatGrant(grant)
+			grantErr = r.addToGroups(ctx, grant.GetUser(), o)
 		}
 	}
 	switch style := r.flags.output.style; {

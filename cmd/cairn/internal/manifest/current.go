@@ -116,7 +116,7 @@ func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 	}
 	for _, r := range rules {
 		if !cairn.RuleState(r.GetState()).Denied() {
-			s.rules = append(s.rules, rule{kind: r.GetKind(), who: r.GetWho(), level: r.GetLevel()})
+			s.rules = append(s.rules, rule{kind: r.GetKind(), who: r.GetWho(), level: cmp.Or(r.GetRole(), r.GetLevel())})
 		}
 	}
 	return s

@@ -285,9 +285,9 @@ func (p *parser) parseRules(n *yaml.Node) (rules []rule) {
 	p.decodeList(n, func(n *yaml.Node) {
 		var r rule
 		found := p.decodeObject(n, "rule", map[string]field{
-			"kind":  p.enumDecoder(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert), string(cairn.AccessDomain)),
+			"kind":  p.enumDecoder(&r.kind, string(cairn.AccessIP), string(cairn.AccessUser), string(cairn.AccessCert), string(cairn.AccessDomain), string(cairn.AccessGroup)),
 			"who":   p.nonEmptyTextDecoder(&r.who),
-			"level": p.enumDecoder(&r.level, string(cairn.AccessRW), string(cairn.AccessRO)),
+			"level": p.enumDecoder(&r.level, string(cairn.AccessRW), string(cairn.AccessRO), string(cairn.AccessAdmin), string(cairn.AccessHome)),
 		}, "kind", "who", "level")
 		switch r.Position = found.Position; cairn.AccessKind(r.kind) {
 		case cairn.AccessUser:

@@ -90,11 +90,12 @@ type AccessRule struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Unique ID (UUIDv7).
 	Id string `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
-	// "ip", "user", "cert" or "domain".
+	// "ip", "user", "cert", "domain" or "group".
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	// An address or CIDR, a user name, the common name of a certificate, or a domain's user or group.
+	// An address or CIDR, a user name, the common name of a certificate, a domain's user or group, or
+	// a group of the project's users.
 	Who string `protobuf:"bytes,3,opt,name=who,proto3" json:"who,omitempty"`
-	// "rw" or "ro".
+	// "rw" or "ro". SetAccess also accepts "admin" and "home", as AllowAccess does.
 	Level string `protobuf:"bytes,4,opt,name=level,proto3" json:"level,omitempty"`
 	// Manila's state: queued_to_apply, applying, active, queued_to_update, updating, queued_to_deny,
 	// denying or error.
@@ -111,7 +112,10 @@ type AccessRule struct {
 	Account string `protobuf:"bytes,10,opt,name=account,proto3" json:"account,omitempty"`
 	// Whether the login is closed, because that user is disabled, or lacks a password or a role in
 	// the project.
-	Suspended     bool `protobuf:"varint,11,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	Suspended bool `protobuf:"varint,11,opt,name=suspended,proto3" json:"suspended,omitempty"`
+	// What a writer of an SMB share has besides: "admin" administers the files, and "home" has a
+	// closed folder. Empty for other rules.
+	Role          string `protobuf:"bytes,12,opt,name=role,proto3" json:"role,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -223,6 +227,13 @@ func (x *AccessRule) GetSuspended() bool {
 	return false
 }
 
+func (x *AccessRule) GetRole() string {
+	if x != nil {
+		return x.Role
+	}
+	return ""
+}
+
 // NewPassword is a generated password. It is returned only once.
 type NewPassword struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -285,11 +296,13 @@ type AllowAccessRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The share or snapshot to grant access to.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// "ip", "user", "cert" or "domain".
+	// "ip", "user", "cert", "domain" or "group".
 	Kind string `protobuf:"bytes,3,opt,name=kind,proto3" json:"kind,omitempty"`
-	// An address or CIDR, a user name, the common name of a certificate, or a domain's user or group.
+	// An address or CIDR, a user name, the common name of a certificate, a domain's user or group, or
+	// a group of the project's users.
 	Who string `protobuf:"bytes,4,opt,name=who,proto3" json:"who,omitempty"`
-	// "rw" or "ro".
+	// "rw" or "ro". A user or group of an SMB share can also have "admin" or "home". The rule then has
+	// the level "rw", and that role.
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
 	// User-defined key-value pairs.
 	Metadata map[string]string `protobuf:"bytes,6,rep,name=metadata,proto3" json:"metadata,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
@@ -633,7 +646,7 @@ type SetAccessRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// The share or snapshot whose rules are replaced.
 	Target *AccessTarget `protobuf:"bytes,2,opt,name=target,proto3" json:"target,omitempty"`
-	// The new rules. Only kind, who and level are used.
+	// The new rules. Only kind, who, level and role are used.
 	Rules         []*AccessRule `protobuf:"bytes,3,rep,name=rules,proto3" json:"rules,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1249,6 +1262,335 @@ func (x *UpdateAccessResponse) GetRule() *AccessRule {
 	return nil
 }
 
+// UserGroup is a group of a project's users, for access rules and Windows access lists.
+type UserGroup struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the group, which is unique in its project.
+	Name string `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	// The project.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// The login names of the users, in order.
+	Users []string `protobuf:"bytes,3,rep,name=users,proto3" json:"users,omitempty"`
+	// The security identifier in Windows access lists. It depends only on the name.
+	Sid           string `protobuf:"bytes,4,opt,name=sid,proto3" json:"sid,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UserGroup) Reset() {
+	*x = UserGroup{}
+	mi := &file_cairn_v1_access_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UserGroup) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UserGroup) ProtoMessage() {}
+
+func (x *UserGroup) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UserGroup.ProtoReflect.Descriptor instead.
+func (*UserGroup) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *UserGroup) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UserGroup) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *UserGroup) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *UserGroup) GetSid() string {
+	if x != nil {
+		return x.Sid
+	}
+	return ""
+}
+
+// UpdateUserGroupRequest lists the users to add and to remove.
+type UpdateUserGroupRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The project; empty means the caller's.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// Name of the group.
+	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// Users to add. Each needs a role in the project.
+	Add []string `protobuf:"bytes,4,rep,name=add,proto3" json:"add,omitempty"`
+	// Users to remove.
+	Remove        []string `protobuf:"bytes,5,rep,name=remove,proto3" json:"remove,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateUserGroupRequest) Reset() {
+	*x = UpdateUserGroupRequest{}
+	mi := &file_cairn_v1_access_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateUserGroupRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateUserGroupRequest) ProtoMessage() {}
+
+func (x *UpdateUserGroupRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateUserGroupRequest.ProtoReflect.Descriptor instead.
+func (*UpdateUserGroupRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *UpdateUserGroupRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *UpdateUserGroupRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *UpdateUserGroupRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *UpdateUserGroupRequest) GetAdd() []string {
+	if x != nil {
+		return x.Add
+	}
+	return nil
+}
+
+func (x *UpdateUserGroupRequest) GetRemove() []string {
+	if x != nil {
+		return x.Remove
+	}
+	return nil
+}
+
+// UpdateUserGroupResponse holds the group.
+type UpdateUserGroupResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The group. A dry run returns it unchanged.
+	Group *UserGroup `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
+	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
+	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
+	// The task to pass to WaitTask. Absent in a dry run, and if no share is affected.
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// Warnings for people, such as about users who cannot log in yet.
+	Notes         []string `protobuf:"bytes,4,rep,name=notes,proto3" json:"notes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UpdateUserGroupResponse) Reset() {
+	*x = UpdateUserGroupResponse{}
+	mi := &file_cairn_v1_access_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UpdateUserGroupResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UpdateUserGroupResponse) ProtoMessage() {}
+
+func (x *UpdateUserGroupResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UpdateUserGroupResponse.ProtoReflect.Descriptor instead.
+func (*UpdateUserGroupResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *UpdateUserGroupResponse) GetGroup() *UserGroup {
+	if x != nil {
+		return x.Group
+	}
+	return nil
+}
+
+func (x *UpdateUserGroupResponse) GetEvent() uint64 {
+	if x != nil {
+		return x.Event
+	}
+	return 0
+}
+
+func (x *UpdateUserGroupResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *UpdateUserGroupResponse) GetNotes() []string {
+	if x != nil {
+		return x.Notes
+	}
+	return nil
+}
+
+// ListUserGroupsRequest names the project.
+type ListUserGroupsRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The project; empty means the caller's.
+	Project string `protobuf:"bytes,1,opt,name=project,proto3" json:"project,omitempty"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,2,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUserGroupsRequest) Reset() {
+	*x = ListUserGroupsRequest{}
+	mi := &file_cairn_v1_access_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUserGroupsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUserGroupsRequest) ProtoMessage() {}
+
+func (x *ListUserGroupsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUserGroupsRequest.ProtoReflect.Descriptor instead.
+func (*ListUserGroupsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *ListUserGroupsRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *ListUserGroupsRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// ListUserGroupsResponse holds the groups.
+type ListUserGroupsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// In order of name.
+	Groups        []*UserGroup `protobuf:"bytes,1,rep,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListUserGroupsResponse) Reset() {
+	*x = ListUserGroupsResponse{}
+	mi := &file_cairn_v1_access_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListUserGroupsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListUserGroupsResponse) ProtoMessage() {}
+
+func (x *ListUserGroupsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_access_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListUserGroupsResponse.ProtoReflect.Descriptor instead.
+func (*ListUserGroupsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_access_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *ListUserGroupsResponse) GetGroups() []*UserGroup {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 var File_cairn_v1_access_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_access_proto_rawDesc = "" +
@@ -1257,7 +1599,7 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\fAccessTarget\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x18\n" +
-	"\aproject\x18\x03 \x01(\tR\aproject\"\xe1\x03\n" +
+	"\aproject\x18\x03 \x01(\tR\aproject\"\xf5\x03\n" +
 	"\n" +
 	"AccessRule\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -1272,7 +1614,8 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\vannotations\x18\t \x03(\v2%.cairn.v1.AccessRule.AnnotationsEntryR\vannotations\x12\x18\n" +
 	"\aaccount\x18\n" +
 	" \x01(\tR\aaccount\x12\x1c\n" +
-	"\tsuspended\x18\v \x01(\bR\tsuspended\x1a;\n" +
+	"\tsuspended\x18\v \x01(\bR\tsuspended\x12\x12\n" +
+	"\x04role\x18\f \x01(\tR\x04role\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -1354,7 +1697,28 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"@\n" +
 	"\x14UpdateAccessResponse\x12(\n" +
-	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule2\x9a\x04\n" +
+	"\x04rule\x18\x01 \x01(\v2\x14.cairn.v1.AccessRuleR\x04rule\"a\n" +
+	"\tUserGroup\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12\x14\n" +
+	"\x05users\x18\x03 \x03(\tR\x05users\x12\x10\n" +
+	"\x03sid\x18\x04 \x01(\tR\x03sid\"\xa2\x01\n" +
+	"\x16UpdateUserGroupRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x10\n" +
+	"\x03add\x18\x04 \x03(\tR\x03add\x12\x16\n" +
+	"\x06remove\x18\x05 \x03(\tR\x06remove\"\x94\x01\n" +
+	"\x17UpdateUserGroupResponse\x12)\n" +
+	"\x05group\x18\x01 \x01(\v2\x13.cairn.v1.UserGroupR\x05group\x12\x14\n" +
+	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"U\n" +
+	"\x15ListUserGroupsRequest\x12\x18\n" +
+	"\aproject\x18\x01 \x01(\tR\aproject\x12\"\n" +
+	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\"E\n" +
+	"\x16ListUserGroupsResponse\x12+\n" +
+	"\x06groups\x18\x01 \x03(\v2\x13.cairn.v1.UserGroupR\x06groups2\xc7\x05\n" +
 	"\rAccessService\x12J\n" +
 	"\vAllowAccess\x12\x1c.cairn.v1.AllowAccessRequest\x1a\x1d.cairn.v1.AllowAccessResponse\x12G\n" +
 	"\n" +
@@ -1364,7 +1728,9 @@ const file_cairn_v1_access_proto_rawDesc = "" +
 	"\n" +
 	"ListAccess\x12\x1b.cairn.v1.ListAccessRequest\x1a\x1c.cairn.v1.ListAccessResponse\x12D\n" +
 	"\tGetAccess\x12\x1a.cairn.v1.GetAccessRequest\x1a\x1b.cairn.v1.GetAccessResponse\x12M\n" +
-	"\fUpdateAccess\x12\x1d.cairn.v1.UpdateAccessRequest\x1a\x1e.cairn.v1.UpdateAccessResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
+	"\fUpdateAccess\x12\x1d.cairn.v1.UpdateAccessRequest\x1a\x1e.cairn.v1.UpdateAccessResponse\x12V\n" +
+	"\x0fUpdateUserGroup\x12 .cairn.v1.UpdateUserGroupRequest\x1a!.cairn.v1.UpdateUserGroupResponse\x12S\n" +
+	"\x0eListUserGroups\x12\x1f.cairn.v1.ListUserGroupsRequest\x1a .cairn.v1.ListUserGroupsResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
 var (
 	file_cairn_v1_access_proto_rawDescOnce sync.Once
@@ -1378,86 +1744,100 @@ func file_cairn_v1_access_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_access_proto_rawDescData
 }
 
-var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_cairn_v1_access_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
 var file_cairn_v1_access_proto_goTypes = []any{
-	(*AccessTarget)(nil),          // 0: cairn.v1.AccessTarget
-	(*AccessRule)(nil),            // 1: cairn.v1.AccessRule
-	(*NewPassword)(nil),           // 2: cairn.v1.NewPassword
-	(*AllowAccessRequest)(nil),    // 3: cairn.v1.AllowAccessRequest
-	(*AllowAccessResponse)(nil),   // 4: cairn.v1.AllowAccessResponse
-	(*DenyAccessRequest)(nil),     // 5: cairn.v1.DenyAccessRequest
-	(*DenyAccessResponse)(nil),    // 6: cairn.v1.DenyAccessResponse
-	(*SetAccessRequest)(nil),      // 7: cairn.v1.SetAccessRequest
-	(*SetAccessResponse)(nil),     // 8: cairn.v1.SetAccessResponse
-	(*ResetPasswordRequest)(nil),  // 9: cairn.v1.ResetPasswordRequest
-	(*ResetPasswordResponse)(nil), // 10: cairn.v1.ResetPasswordResponse
-	(*ListAccessRequest)(nil),     // 11: cairn.v1.ListAccessRequest
-	(*ListAccessResponse)(nil),    // 12: cairn.v1.ListAccessResponse
-	(*GetAccessRequest)(nil),      // 13: cairn.v1.GetAccessRequest
-	(*GetAccessResponse)(nil),     // 14: cairn.v1.GetAccessResponse
-	(*UpdateAccessRequest)(nil),   // 15: cairn.v1.UpdateAccessRequest
-	(*UpdateAccessResponse)(nil),  // 16: cairn.v1.UpdateAccessResponse
-	nil,                           // 17: cairn.v1.AccessRule.MetadataEntry
-	nil,                           // 18: cairn.v1.AccessRule.AnnotationsEntry
-	nil,                           // 19: cairn.v1.AllowAccessRequest.MetadataEntry
-	nil,                           // 20: cairn.v1.AllowAccessRequest.AnnotationsEntry
-	nil,                           // 21: cairn.v1.UpdateAccessRequest.SetMetadataEntry
-	(*Mutation)(nil),              // 22: cairn.v1.Mutation
-	(*Task)(nil),                  // 23: cairn.v1.Task
-	(*Read)(nil),                  // 24: cairn.v1.Read
+	(*AccessTarget)(nil),            // 0: cairn.v1.AccessTarget
+	(*AccessRule)(nil),              // 1: cairn.v1.AccessRule
+	(*NewPassword)(nil),             // 2: cairn.v1.NewPassword
+	(*AllowAccessRequest)(nil),      // 3: cairn.v1.AllowAccessRequest
+	(*AllowAccessResponse)(nil),     // 4: cairn.v1.AllowAccessResponse
+	(*DenyAccessRequest)(nil),       // 5: cairn.v1.DenyAccessRequest
+	(*DenyAccessResponse)(nil),      // 6: cairn.v1.DenyAccessResponse
+	(*SetAccessRequest)(nil),        // 7: cairn.v1.SetAccessRequest
+	(*SetAccessResponse)(nil),       // 8: cairn.v1.SetAccessResponse
+	(*ResetPasswordRequest)(nil),    // 9: cairn.v1.ResetPasswordRequest
+	(*ResetPasswordResponse)(nil),   // 10: cairn.v1.ResetPasswordResponse
+	(*ListAccessRequest)(nil),       // 11: cairn.v1.ListAccessRequest
+	(*ListAccessResponse)(nil),      // 12: cairn.v1.ListAccessResponse
+	(*GetAccessRequest)(nil),        // 13: cairn.v1.GetAccessRequest
+	(*GetAccessResponse)(nil),       // 14: cairn.v1.GetAccessResponse
+	(*UpdateAccessRequest)(nil),     // 15: cairn.v1.UpdateAccessRequest
+	(*UpdateAccessResponse)(nil),    // 16: cairn.v1.UpdateAccessResponse
+	(*UserGroup)(nil),               // 17: cairn.v1.UserGroup
+	(*UpdateUserGroupRequest)(nil),  // 18: cairn.v1.UpdateUserGroupRequest
+	(*UpdateUserGroupResponse)(nil), // 19: cairn.v1.UpdateUserGroupResponse
+	(*ListUserGroupsRequest)(nil),   // 20: cairn.v1.ListUserGroupsRequest
+	(*ListUserGroupsResponse)(nil),  // 21: cairn.v1.ListUserGroupsResponse
+	nil,                             // 22: cairn.v1.AccessRule.MetadataEntry
+	nil,                             // 23: cairn.v1.AccessRule.AnnotationsEntry
+	nil,                             // 24: cairn.v1.AllowAccessRequest.MetadataEntry
+	nil,                             // 25: cairn.v1.AllowAccessRequest.AnnotationsEntry
+	nil,                             // 26: cairn.v1.UpdateAccessRequest.SetMetadataEntry
+	(*Mutation)(nil),                // 27: cairn.v1.Mutation
+	(*Task)(nil),                    // 28: cairn.v1.Task
+	(*Read)(nil),                    // 29: cairn.v1.Read
 }
 var file_cairn_v1_access_proto_depIdxs = []int32{
-	17, // 0: cairn.v1.AccessRule.metadata:type_name -> cairn.v1.AccessRule.MetadataEntry
-	18, // 1: cairn.v1.AccessRule.annotations:type_name -> cairn.v1.AccessRule.AnnotationsEntry
-	22, // 2: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	22, // 0: cairn.v1.AccessRule.metadata:type_name -> cairn.v1.AccessRule.MetadataEntry
+	23, // 1: cairn.v1.AccessRule.annotations:type_name -> cairn.v1.AccessRule.AnnotationsEntry
+	27, // 2: cairn.v1.AllowAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 3: cairn.v1.AllowAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	19, // 4: cairn.v1.AllowAccessRequest.metadata:type_name -> cairn.v1.AllowAccessRequest.MetadataEntry
-	20, // 5: cairn.v1.AllowAccessRequest.annotations:type_name -> cairn.v1.AllowAccessRequest.AnnotationsEntry
+	24, // 4: cairn.v1.AllowAccessRequest.metadata:type_name -> cairn.v1.AllowAccessRequest.MetadataEntry
+	25, // 5: cairn.v1.AllowAccessRequest.annotations:type_name -> cairn.v1.AllowAccessRequest.AnnotationsEntry
 	1,  // 6: cairn.v1.AllowAccessResponse.rule:type_name -> cairn.v1.AccessRule
 	2,  // 7: cairn.v1.AllowAccessResponse.password:type_name -> cairn.v1.NewPassword
-	23, // 8: cairn.v1.AllowAccessResponse.task:type_name -> cairn.v1.Task
-	22, // 9: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 8: cairn.v1.AllowAccessResponse.task:type_name -> cairn.v1.Task
+	27, // 9: cairn.v1.DenyAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 10: cairn.v1.DenyAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	23, // 11: cairn.v1.DenyAccessResponse.task:type_name -> cairn.v1.Task
-	22, // 12: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 11: cairn.v1.DenyAccessResponse.task:type_name -> cairn.v1.Task
+	27, // 12: cairn.v1.SetAccessRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 13: cairn.v1.SetAccessRequest.target:type_name -> cairn.v1.AccessTarget
 	1,  // 14: cairn.v1.SetAccessRequest.rules:type_name -> cairn.v1.AccessRule
 	1,  // 15: cairn.v1.SetAccessResponse.rules:type_name -> cairn.v1.AccessRule
 	2,  // 16: cairn.v1.SetAccessResponse.passwords:type_name -> cairn.v1.NewPassword
-	23, // 17: cairn.v1.SetAccessResponse.task:type_name -> cairn.v1.Task
-	22, // 18: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 17: cairn.v1.SetAccessResponse.task:type_name -> cairn.v1.Task
+	27, // 18: cairn.v1.ResetPasswordRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 19: cairn.v1.ResetPasswordRequest.target:type_name -> cairn.v1.AccessTarget
 	2,  // 20: cairn.v1.ResetPasswordResponse.password:type_name -> cairn.v1.NewPassword
 	0,  // 21: cairn.v1.ResetPasswordResponse.targets:type_name -> cairn.v1.AccessTarget
-	23, // 22: cairn.v1.ResetPasswordResponse.task:type_name -> cairn.v1.Task
+	28, // 22: cairn.v1.ResetPasswordResponse.task:type_name -> cairn.v1.Task
 	0,  // 23: cairn.v1.ListAccessRequest.target:type_name -> cairn.v1.AccessTarget
-	24, // 24: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
+	29, // 24: cairn.v1.ListAccessRequest.read:type_name -> cairn.v1.Read
 	1,  // 25: cairn.v1.ListAccessResponse.rules:type_name -> cairn.v1.AccessRule
-	24, // 26: cairn.v1.GetAccessRequest.read:type_name -> cairn.v1.Read
+	29, // 26: cairn.v1.GetAccessRequest.read:type_name -> cairn.v1.Read
 	1,  // 27: cairn.v1.GetAccessResponse.rule:type_name -> cairn.v1.AccessRule
 	0,  // 28: cairn.v1.GetAccessResponse.target:type_name -> cairn.v1.AccessTarget
-	22, // 29: cairn.v1.UpdateAccessRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 30: cairn.v1.UpdateAccessRequest.set_metadata:type_name -> cairn.v1.UpdateAccessRequest.SetMetadataEntry
+	27, // 29: cairn.v1.UpdateAccessRequest.mutation:type_name -> cairn.v1.Mutation
+	26, // 30: cairn.v1.UpdateAccessRequest.set_metadata:type_name -> cairn.v1.UpdateAccessRequest.SetMetadataEntry
 	1,  // 31: cairn.v1.UpdateAccessResponse.rule:type_name -> cairn.v1.AccessRule
-	3,  // 32: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
-	5,  // 33: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
-	7,  // 34: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
-	9,  // 35: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
-	11, // 36: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
-	13, // 37: cairn.v1.AccessService.GetAccess:input_type -> cairn.v1.GetAccessRequest
-	15, // 38: cairn.v1.AccessService.UpdateAccess:input_type -> cairn.v1.UpdateAccessRequest
-	4,  // 39: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
-	6,  // 40: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
-	8,  // 41: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
-	10, // 42: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
-	12, // 43: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
-	14, // 44: cairn.v1.AccessService.GetAccess:output_type -> cairn.v1.GetAccessResponse
-	16, // 45: cairn.v1.AccessService.UpdateAccess:output_type -> cairn.v1.UpdateAccessResponse
-	39, // [39:46] is the sub-list for method output_type
-	32, // [32:39] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	27, // 32: cairn.v1.UpdateUserGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	17, // 33: cairn.v1.UpdateUserGroupResponse.group:type_name -> cairn.v1.UserGroup
+	28, // 34: cairn.v1.UpdateUserGroupResponse.task:type_name -> cairn.v1.Task
+	29, // 35: cairn.v1.ListUserGroupsRequest.read:type_name -> cairn.v1.Read
+	17, // 36: cairn.v1.ListUserGroupsResponse.groups:type_name -> cairn.v1.UserGroup
+	3,  // 37: cairn.v1.AccessService.AllowAccess:input_type -> cairn.v1.AllowAccessRequest
+	5,  // 38: cairn.v1.AccessService.DenyAccess:input_type -> cairn.v1.DenyAccessRequest
+	7,  // 39: cairn.v1.AccessService.SetAccess:input_type -> cairn.v1.SetAccessRequest
+	9,  // 40: cairn.v1.AccessService.ResetPassword:input_type -> cairn.v1.ResetPasswordRequest
+	11, // 41: cairn.v1.AccessService.ListAccess:input_type -> cairn.v1.ListAccessRequest
+	13, // 42: cairn.v1.AccessService.GetAccess:input_type -> cairn.v1.GetAccessRequest
+	15, // 43: cairn.v1.AccessService.UpdateAccess:input_type -> cairn.v1.UpdateAccessRequest
+	18, // 44: cairn.v1.AccessService.UpdateUserGroup:input_type -> cairn.v1.UpdateUserGroupRequest
+	20, // 45: cairn.v1.AccessService.ListUserGroups:input_type -> cairn.v1.ListUserGroupsRequest
+	4,  // 46: cairn.v1.AccessService.AllowAccess:output_type -> cairn.v1.AllowAccessResponse
+	6,  // 47: cairn.v1.AccessService.DenyAccess:output_type -> cairn.v1.DenyAccessResponse
+	8,  // 48: cairn.v1.AccessService.SetAccess:output_type -> cairn.v1.SetAccessResponse
+	10, // 49: cairn.v1.AccessService.ResetPassword:output_type -> cairn.v1.ResetPasswordResponse
+	12, // 50: cairn.v1.AccessService.ListAccess:output_type -> cairn.v1.ListAccessResponse
+	14, // 51: cairn.v1.AccessService.GetAccess:output_type -> cairn.v1.GetAccessResponse
+	16, // 52: cairn.v1.AccessService.UpdateAccess:output_type -> cairn.v1.UpdateAccessResponse
+	19, // 53: cairn.v1.AccessService.UpdateUserGroup:output_type -> cairn.v1.UpdateUserGroupResponse
+	21, // 54: cairn.v1.AccessService.ListUserGroups:output_type -> cairn.v1.ListUserGroupsResponse
+	46, // [46:55] is the sub-list for method output_type
+	37, // [37:46] is the sub-list for method input_type
+	37, // [37:37] is the sub-list for extension type_name
+	37, // [37:37] is the sub-list for extension extendee
+	0,  // [0:37] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_access_proto_init() }
@@ -1472,7 +1852,7 @@ func file_cairn_v1_access_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_access_proto_rawDesc), len(file_cairn_v1_access_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   22,
+			NumMessages:   27,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -19,13 +19,15 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	AccessService_AllowAccess_FullMethodName   = "/cairn.v1.AccessService/AllowAccess"
-	AccessService_DenyAccess_FullMethodName    = "/cairn.v1.AccessService/DenyAccess"
-	AccessService_SetAccess_FullMethodName     = "/cairn.v1.AccessService/SetAccess"
-	AccessService_ResetPassword_FullMethodName = "/cairn.v1.AccessService/ResetPassword"
-	AccessService_ListAccess_FullMethodName    = "/cairn.v1.AccessService/ListAccess"
-	AccessService_GetAccess_FullMethodName     = "/cairn.v1.AccessService/GetAccess"
-	AccessService_UpdateAccess_FullMethodName  = "/cairn.v1.AccessService/UpdateAccess"
+	AccessService_AllowAccess_FullMethodName     = "/cairn.v1.AccessService/AllowAccess"
+	AccessService_DenyAccess_FullMethodName      = "/cairn.v1.AccessService/DenyAccess"
+	AccessService_SetAccess_FullMethodName       = "/cairn.v1.AccessService/SetAccess"
+	AccessService_ResetPassword_FullMethodName   = "/cairn.v1.AccessService/ResetPassword"
+	AccessService_ListAccess_FullMethodName      = "/cairn.v1.AccessService/ListAccess"
+	AccessService_GetAccess_FullMethodName       = "/cairn.v1.AccessService/GetAccess"
+	AccessService_UpdateAccess_FullMethodName    = "/cairn.v1.AccessService/UpdateAccess"
+	AccessService_UpdateUserGroup_FullMethodName = "/cairn.v1.AccessService/UpdateUserGroup"
+	AccessService_ListUserGroups_FullMethodName  = "/cairn.v1.AccessService/ListUserGroups"
 )
 
 // AccessServiceClient is the client API for AccessService service.
@@ -53,6 +55,11 @@ type AccessServiceClient interface {
 	GetAccess(ctx context.Context, in *GetAccessRequest, opts ...grpc.CallOption) (*GetAccessResponse, error)
 	// UpdateAccess changes the metadata of a rule.
 	UpdateAccess(ctx context.Context, in *UpdateAccessRequest, opts ...grpc.CallOption) (*UpdateAccessResponse, error)
+	// UpdateUserGroup adds users to a group of a project, and removes others. Their SMB sessions end.
+	// A group exists while it has a user.
+	UpdateUserGroup(ctx context.Context, in *UpdateUserGroupRequest, opts ...grpc.CallOption) (*UpdateUserGroupResponse, error)
+	// ListUserGroups returns the groups of a project's users.
+	ListUserGroups(ctx context.Context, in *ListUserGroupsRequest, opts ...grpc.CallOption) (*ListUserGroupsResponse, error)
 }
 
 type accessServiceClient struct {
@@ -133,6 +140,26 @@ func (c *accessServiceClient) UpdateAccess(ctx context.Context, in *UpdateAccess
 	return out, nil
 }
 
+func (c *accessServiceClient) UpdateUserGroup(ctx context.Context, in *UpdateUserGroupRequest, opts ...grpc.CallOption) (*UpdateUserGroupResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(UpdateUserGroupResponse)
+	err := c.cc.Invoke(ctx, AccessService_UpdateUserGroup_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *accessServiceClient) ListUserGroups(ctx context.Context, in *ListUserGroupsRequest, opts ...grpc.CallOption) (*ListUserGroupsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListUserGroupsResponse)
+	err := c.cc.Invoke(ctx, AccessService_ListUserGroups_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // AccessServiceServer is the server API for AccessService service.
 // All implementations must embed UnimplementedAccessServiceServer
 // for forward compatibility.
@@ -158,6 +185,11 @@ type AccessServiceServer interface {
 	GetAccess(context.Context, *GetAccessRequest) (*GetAccessResponse, error)
 	// UpdateAccess changes the metadata of a rule.
 	UpdateAccess(context.Context, *UpdateAccessRequest) (*UpdateAccessResponse, error)
+	// UpdateUserGroup adds users to a group of a project, and removes others. Their SMB sessions end.
+	// A group exists while it has a user.
+	UpdateUserGroup(context.Context, *UpdateUserGroupRequest) (*UpdateUserGroupResponse, error)
+	// ListUserGroups returns the groups of a project's users.
+	ListUserGroups(context.Context, *ListUserGroupsRequest) (*ListUserGroupsResponse, error)
 	mustEmbedUnimplementedAccessServiceServer()
 }
 
@@ -188,6 +220,12 @@ func (UnimplementedAccessServiceServer) GetAccess(context.Context, *GetAccessReq
 }
 func (UnimplementedAccessServiceServer) UpdateAccess(context.Context, *UpdateAccessRequest) (*UpdateAccessResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateAccess not implemented")
+}
+func (UnimplementedAccessServiceServer) UpdateUserGroup(context.Context, *UpdateUserGroupRequest) (*UpdateUserGroupResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method UpdateUserGroup not implemented")
+}
+func (UnimplementedAccessServiceServer) ListUserGroups(context.Context, *ListUserGroupsRequest) (*ListUserGroupsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListUserGroups not implemented")
 }
 func (UnimplementedAccessServiceServer) mustEmbedUnimplementedAccessServiceServer() {}
 func (UnimplementedAccessServiceServer) testEmbeddedByValue()                       {}
@@ -336,6 +374,42 @@ func _AccessService_UpdateAccess_Handler(srv interface{}, ctx context.Context, d
 	return interceptor(ctx, in, info, handler)
 }
 
+func _AccessService_UpdateUserGroup_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(UpdateUserGroupRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).UpdateUserGroup(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_UpdateUserGroup_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).UpdateUserGroup(ctx, req.(*UpdateUserGroupRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _AccessService_ListUserGroups_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListUserGroupsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(AccessServiceServer).ListUserGroups(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: AccessService_ListUserGroups_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(AccessServiceServer).ListUserGroups(ctx, req.(*ListUserGroupsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // AccessService_ServiceDesc is the grpc.ServiceDesc for AccessService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -370,6 +444,14 @@ var AccessService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateAccess",
 			Handler:    _AccessService_UpdateAccess_Handler,
+		},
+		{
+			MethodName: "UpdateUserGroup",
+			Handler:    _AccessService_UpdateUserGroup_Handler,
+		},
+		{
+			MethodName: "ListUserGroups",
+			Handler:    _AccessService_ListUserGroups_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
