@@ -40,7 +40,7 @@ var layers = map[string][]string{
 	"console":                     {"", "audit", "rpc/pb"},
 	"gateway":                     {"", "fsm"},
 	"history":                     {},
-	"internal/fileserver/sandbox": {"", "drivers", "internal/fileserver/directory"},
+	"internal/fileserver/sandbox": {"", "drivers", "internal/fileserver/directory", "internal/rawnet"},
 	"internal/fileserver/directory/directorytest": {"", "drivers/tool", "internal/fileserver/directory"},
 	"internal/fileserver/directory":               {"", "drivers"},
 	"program":                                     {},

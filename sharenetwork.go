@@ -33,6 +33,11 @@ type Details struct {
 // Ref returns a reference to the network.
 func (n *ShareNetwork) Ref() Ref { return Ref{Kind: KindShareNetwork, ID: string(n.ID), Name: n.Name} }
 
+// IsOfFileServer reports whether the network has a project's server on the nodes' own network.
+func (n *ShareNetwork) IsOfFileServer() bool {
+	return len(n.Subnets) == 1 && n.Subnets[0].Segment.Kind == SegmentNodes
+}
+
 // Subnet returns the subnet with the ID, or nil.
 func (n *ShareNetwork) Subnet(id SubnetID) *Subnet {
 	if i := slices.IndexFunc(n.Subnets, func(s Subnet) bool { return s.ID == id }); i >= 0 {
@@ -109,6 +114,9 @@ const (
 	SegmentFlat  SegmentKind = "flat"
 	SegmentVLAN  SegmentKind = "vlan"
 	SegmentVXLAN SegmentKind = "vxlan"
+	// SegmentNodes is a network in which the nodes have addresses, and Physical is its CIDR. Only
+	// file servers are on it, so no range has it, and no node declares it.
+	SegmentNodes SegmentKind = "nodes"
 )
 
 // TagLimits returns the lowest and highest tag of the kind. ok is false for an unknown kind.

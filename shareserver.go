@@ -103,7 +103,7 @@ type PhysicalNetwork struct {
 
 // Reaches reports whether the node can attach a share server to the segment.
 func (s ShareServerSupport) Reaches(segment Segment) bool {
-	return slices.ContainsFunc(s.Networks, func(n PhysicalNetwork) bool {
+	return segment.Kind == SegmentNodes || slices.ContainsFunc(s.Networks, func(n PhysicalNetwork) bool {
 		return n.Name == segment.Physical && slices.Contains(n.Kinds, segment.Kind)
 	})
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 
@@ -104,7 +105,7 @@ func (tx *Tx) setAddress(share *cairn.Share, text string) error {
 	case !address.IsGlobalUnicast() || address.Is4In6() || prefix.Bits() == 0:
 		return wrapf(cairn.ErrInvalid, "service address %s: clients cannot reach it", text)
 	}
-	if err := tx.checkOutsideSecondNetwork("service address "+text, prefix); err != nil {
+	if err := cmp.Or(tx.checkOutsideSecondNetwork("service address "+text, prefix), tx.checkNoFileServerAt(address)); err != nil {
 		return err
 	}
 	if other := firstRow(scanIndex(tx.addresses, addressesByAddress, addressKey(text))); other != nil && other.Share != share.ID {
@@ -146,6 +147,9 @@ func (v *View) checkNodeTakesNoServiceAddress(n *cairn.Node) error {
 		row := firstRow(scanIndex(v.addresses, addressesByAddress, ownerKey(address.String())))
 		if row != nil && v.hasVersion(preconditionsVersion) && (old == nil || !slices.Contains(addressesOfNode(old), address)) {
 			return wrapf(cairn.ErrExists, "node %s: %s is the service address of %s; change one of the two", n.Name, address, v.Share(row.Share).Ref())
+		}
+		if err := v.checkNoFileServerAt(address); err != nil {
+			return err
 		}
 	}
 	return nil

@@ -126,7 +126,7 @@ func addressesOf(r *cairn.AddressRange) iter.Seq[netip.Addr] {
 	}
 }
 
-// freeAddresses yields the addresses of a range that no node or share has.
+// freeAddresses yields the addresses of a range that no node, share or file server has.
 func (v *View) freeAddresses(r *cairn.AddressRange) iter.Seq[netip.Addr] {
 	return func(yield func(netip.Addr) bool) {
 		ofNodes := make(map[netip.Addr]bool)
@@ -135,8 +135,9 @@ func (v *View) freeAddresses(r *cairn.AddressRange) iter.Seq[netip.Addr] {
 				ofNodes[address] = true
 			}
 		}
+		servers := v.FileServers()
 		for address := range addressesOf(r) {
-			if !ofNodes[address] && firstRow(scanIndex(v.addresses, addressesByAddress, ownerKey(address.String()))) == nil && !yield(address) {
+			if !ofNodes[address] && servers[address] == nil && firstRow(scanIndex(v.addresses, addressesByAddress, ownerKey(address.String()))) == nil && !yield(address) {
 				return
 			}
 		}
@@ -149,7 +150,12 @@ func (v *View) AddressRangeUsage(r *cairn.AddressRange) (assigned, free int) {
 	for range v.freeAddresses(r) {
 		free++
 	}
-	return len(v.sharesAssignedFrom(r)), free
+	for address := range v.FileServers() {
+		if r.Contains(address) {
+			assigned++
+		}
+	}
+	return assigned + len(v.sharesAssignedFrom(r)), free
 }
 
 func (v *View) sharesAssignedFrom(r *cairn.AddressRange) (shares []cairn.ShareID) {

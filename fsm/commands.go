@@ -148,6 +148,8 @@ const (
 
 	OpRecordUnplacedShare Op = 187
 
+	OpCreateFileServer Op = 138
+
 	OpStartBackup  Op = 200
 	OpStartRestore Op = 201
 	OpStartAttempt Op = 202
@@ -380,6 +382,8 @@ var ops = map[Op]func() Command{
 	OpCreateShares: func() Command { return new(CreateShares) },
 
 	OpRecordUnplacedShare: func() Command { return new(RecordUnplacedShare) },
+
+	OpCreateFileServer: func() Command { return new(CreateFileServer) },
 
 	OpCreateSegmentRange:     func() Command { return new(CreateSegmentRange) },
 	OpDeleteSegmentRange:     func() Command { return new(DeleteSegmentRange) },

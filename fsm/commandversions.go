@@ -36,6 +36,8 @@ func Version(c Command) uint32 {
 		OpDeclareServerSupport, OpManageShareServer, OpDeleteShareServer, OpExpireShareServer, OpReportShareServer,
 		OpMoveShareServer, OpCutOverShareServer, OpCancelShareServerMove, OpAdvanceShareServerMove:
 		introduced = ShareNetworksVersion
+	case OpCreateFileServer:
+		introduced = fileServersVersion
 	case OpClaimMirrors, OpChangeMirrors:
 		introduced = MirrorsVersion
 	case OpStartScrub, OpReportScrub:

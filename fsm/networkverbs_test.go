@@ -105,6 +105,13 @@ var networkVerbs = map[string]func(*story, *args) Command{
 			Node: cairn.NodeID(a.positionalArg(2)), Addresses: a.pos[3:],
 		}
 	},
+	"file-server": func(_ *story, a *args) Command {
+		name := a.positionalArg(0)
+		return &CreateFileServer{
+			ID: cairn.ShareServerID("v-" + name), Network: cairn.ShareNetworkID("w-" + name), Subnet: "subnet", Name: name,
+			Project: cairn.ProjectID(a.takeValue("project", "web")), Address: a.takeValue("address", ""), Shares: takeIDs[cairn.ShareID](a, "move"),
+		}
+	},
 	"delete-server": func(s *story, a *args) Command {
 		return &DeleteShareServer{s.findServer(a).ID, a.hasFlag("keep-account")}
 	},

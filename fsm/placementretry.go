@@ -229,8 +229,9 @@ func (v *View) CanContinueCreation(standby *cairn.Replica) bool {
 		return r.Role == cairn.RoleStandby && v.canTakePartInCreation(r)
 	}
 	needed, _ := v.Type(share.Type).MinCopies() // A stored type is valid.
-	// A share server stays on the node that was chosen for it. The standby of a clone lacks its data.
-	return v.hasVersion(HealingVersion) && share.Network == "" && share.Source == "" && isWorking(standby) && v.countNodes(share.ID, isWorking) >= int64(needed)
+	// A share server stays on the node that was chosen for it, but a file server follows a restored
+	// share. The standby of a clone lacks its data.
+	return v.hasVersion(HealingVersion) && (share.Network == "" || v.isRestoredOnFileServer(share)) && share.Source == "" && isWorking(standby) && v.countNodes(share.ID, isWorking) >= int64(needed)
 }
 
 // continueCreation makes the standby active, and deletes the incomplete replica that it replaces.

@@ -62,6 +62,9 @@ func CheckNetworkProtocol(p cairn.Protocol) error {
 
 // assignNewShare gives a new share the server that it names, or else any on its node.
 func (tx *Tx) assignNewShare(s cairn.Share) error {
+	if server := tx.FileServerIn(s.Network); server != nil && (s.Server == "" || s.Server == server.ID) {
+		return tx.assignToFileServer(s, server)
+	}
 	if s.Server == "" {
 		server, err := tx.findOrCreateServer(&s)
 		if err == nil {
@@ -287,7 +290,7 @@ func (tx *Tx) changedServersAndShares() (map[cairn.ShareServerID]bool, map[cairn
 // lease has expired. It reports whether the server has another node now.
 func (tx *Tx) updateServerNode(old *cairn.ShareServer) (hasMoved bool) {
 	row := *old
-	if node := tx.nodeToFollow(old); node != "" {
+	if node := cmp.Or(tx.nodeToFollow(old), tx.refugeOfFileServer(old)); node != "" {
 		tx.setServerNode(&row, node)
 	}
 	holder := tx.Node(row.Holder)
@@ -383,6 +386,8 @@ func (v *View) needsAnotherServer(s *cairn.Share) bool {
 	server := v.serverOf(s)
 	switch {
 	case !v.IsStranded(s) || v.Node(v.Replica(s.Active).Node).State != cairn.NodeUp:
+		return false
+	case v.ShareNetwork(s.Network).IsOfFileServer():
 		return false
 	case server == nil || s.Status == cairn.StatusCreating: // No client knows its address.
 		return true

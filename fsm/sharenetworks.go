@@ -114,6 +114,9 @@ func (c *UpdateShareNetwork) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if old.IsOfFileServer() && len(c.RemoveSubnets)+len(c.AddSubnets) > 0 {
+		return "", fileServerNetworkError(old)
+	}
 	row := *old
 	row.Subnets, row.SecurityServices = slices.Clone(old.Subnets), slices.Clone(old.SecurityServices)
 	if err := c.applyTo(tx, cairn.KindShareNetwork, &row.Details); err != nil {

@@ -193,7 +193,7 @@ func checkNetworkInvariants(t rapid.TB, v *View) {
 	subnets := make(map[cairn.Segment]int64)
 	for network := range v.ShareNetworks("") {
 		for _, subnet := range network.Subnets {
-			if subnet.Segment.Kind == "" {
+			if subnet.Segment.Kind == "" || network.IsOfFileServer() {
 				continue
 			}
 			subnets[subnet.Segment]++

@@ -429,7 +429,7 @@ func (r *report) finishShareCreation() error {
 		return nil
 	}
 	// The first export creates the file system of a share on a volume.
-	if r.lacksCopies(r.share.ID) || r.share.IsOnVolume && len(r.replica.Have.Locations) == 0 {
+	if r.lacksCopies(r.share.ID) || r.share.IsOnVolume && len(r.replica.Have.Locations) == 0 && (!r.IsStranded(&r.share) || !r.isRestoredOnFileServer(&r.share)) {
 		return nil
 	}
 	if err := transitionStatus(r.share.Ref(), &r.share.Status, cairn.StatusAvailable); err != nil {

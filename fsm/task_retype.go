@@ -276,7 +276,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	switch {
 	case t.Format != s.Format:
 		return wrapf(cairn.ErrInvalid, "%s: type %s is for format %s, not %s", s.Ref(), t.Name, t.Format, s.Format)
-	case s.Network != "" && serverPolicy(t.Failover) != serverPolicy(tx.Type(s.Type).Failover):
+	case s.Network != "" && tx.FileServerIn(s.Network) == nil && serverPolicy(t.Failover) != serverPolicy(tx.Type(s.Type).Failover):
 		return wrapf(cairn.ErrPrecondition, "%s: type %s has another failover policy than the share's server; create a clone of that type instead", s.Ref(), t.Name)
 	case snapshots > 0 && !t.Snapshots:
 		lacks = "snapshots, and it has " + formatCount(int64(snapshots))

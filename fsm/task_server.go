@@ -19,7 +19,7 @@ func configureServerOperation() *Operation {
 		Runner:     RunByServer,
 		Steps:      []string{string(cairn.ServerStarting), string(cairn.ServerUpdating), string(cairn.ServerError)},
 		Activity:   "configuring",
-		requests:   []Command{&ManageShareServer{}, &UpdateShareNetwork{}, &UpdateSecurityService{}},
+		requests:   []Command{&ManageShareServer{}, &CreateFileServer{}, &UpdateShareNetwork{}, &UpdateSecurityService{}},
 		succeeds:   "the share server is active with its current settings",
 		noReturn:   "the request",
 		effect:     ignoresLocks,
@@ -65,6 +65,13 @@ const (
 
 // hostNamePattern matches the names that are valid both in DNS and for NetBIOS.
 var hostNamePattern = regexp.MustCompile(`^[a-z]([a-z0-9-]{0,13}[a-z0-9])?$`)
+
+func checkHostName(name string) error {
+	if !hostNamePattern.MatchString(name) {
+		return wrapf(cairn.ErrInvalid, "host name %.40q: want 1 to 15 lower-case letters, digits and inner dashes, starting with a letter", name)
+	}
+	return nil
+}
 
 // DeclareServerSupport records which share servers a node can run.
 type DeclareServerSupport struct {
@@ -153,8 +160,10 @@ func (c *ManageShareServer) apply(tx *Tx) (string, error) {
 	switch {
 	case node == nil:
 		return "", notFoundError(cairn.KindNode, c.Node)
-	case c.Name != "" && !hostNamePattern.MatchString(c.Name):
-		return "", wrapf(cairn.ErrInvalid, "host name %.40q: want 1 to 15 lower-case letters, digits and inner dashes, starting with a letter", c.Name)
+	case network.IsOfFileServer():
+		return "", fileServerNetworkError(network)
+	case c.Name != "" && checkHostName(c.Name) != nil:
+		return "", checkHostName(c.Name)
 	case tx.ShareServerByName(c.Name) != nil:
 		return "", wrapf(cairn.ErrExists, "share server %s: that host name is taken", c.Name)
 	}
@@ -336,6 +345,10 @@ func (tx *Tx) dropServer(s *cairn.ShareServer) {
 	}
 	removeRow(tx, tx.servers, string(s.ID))
 	tx.emitEvent("shareserver.deleted", s.Project, s.Ref(), s.Name)
+	if network := *tx.ShareNetwork(s.Network); network.IsOfFileServer() {
+		network.Deleting = true
+		putRow(tx, tx.networks, &network)
+	}
 	tx.dropNetworkIfDeleted(s.Network)
 }
 

@@ -43,6 +43,8 @@ const (
 	addressRangesVersion = 9 // the cluster assigns service addresses from ranges, within a quota
 	settingsVersion      = 9 // protocols and backup repositories can be set for all nodes
 
+	fileServersVersion = 11 // a project can have a share server on the nodes' own network
+
 	ConnectionsVersion = 10 // nodes exchange the connections of their clients
 
 	UnnamedTokenVersion = 9 // a join token may leave the node's name to the joining machine

@@ -189,6 +189,7 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "share-network list"},
 		{role: projectReader, line: "share-network show office"},
 		// The nodes declare no physical network, so there are no share servers.
+		{role: administrator, line: "share-server create files", code: exitPrecondition},
 		{role: administrator, line: "share-server manage office n1", code: exitPrecondition},
 		{role: projectReader, line: "share-server list --network office"},
 		{role: projectReader, line: "share-server show files", code: exitNotFound},

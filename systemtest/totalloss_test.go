@@ -146,10 +146,12 @@ func (n *networkCluster) rebuildFirstNode() string {
 }
 
 // startAndRejoin starts the first node of a restored cluster, and lets the others join it.
-func (c *cluster) startAndRejoin() {
+func (c *cluster) startAndRejoin() { c.startAndRejoinOnly(c.Servers()[1:]) }
+
+func (c *cluster) startAndRejoinOnly(others []*local.Server) {
 	c.mustSucceed(c.Servers()[0].Start())
 	c.mustSucceed(c.AwaitUp(c.t.Context(), c.Servers()[0]))
-	for _, s := range c.Servers()[1:] {
+	for _, s := range others {
 		token := c.runCLI("node", "token", "create", "--name", s.Name, "--rejoin")
 		if o := c.runLocalCommand(token.stdout, "node", "join", "-", "--config", s.File); o.code != 0 {
 			c.t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)

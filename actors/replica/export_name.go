@@ -17,6 +17,10 @@ func exportName(v *fsm.View, s *cairn.Share) string {
 	if !isExportedByName(s) || v.SMBNameOwner(s) != nil {
 		return ""
 	}
+	// A file server has the shares of only one project.
+	if v.FileServerIn(s.Network) != nil && drivers.IsExportName(s.Name) {
+		return s.Name
+	}
 	return drivers.ExportName(s.Project, s.Name)
 }
 

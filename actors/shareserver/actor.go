@@ -182,7 +182,7 @@ func (a *Actor) ensureStarted(ctx context.Context, view *fsm.View, row *cairn.Sh
 	}
 	subnet := view.SubnetOf(row)
 	spec := sandbox.Spec{
-		ID: row.ID, Hostname: row.Name, Segment: subnet.Segment, MTU: int(subnet.MTU),
+		ID: row.ID, Hostname: row.Name, Segment: subnet.Segment, MTU: int(subnet.MTU), IsUnused: row.UnusedSince != 0,
 		Verify: func(ctx context.Context) error { return a.verifyMayServe(ctx, row.ID, in) },
 	}
 	// The state machine has validated the addresses.

@@ -52,6 +52,9 @@ func (r *Router) Export(ctx context.Context, spec drivers.ExportSpec) (locations
 			return nil, err
 		}
 	}
+	if err := r.takeFromNode(ctx, spec); err != nil {
+		return nil, err
+	}
 	in, box, err := r.actor.waitUntilReady(ctx, spec.Server)
 	if err != nil {
 		return nil, err
@@ -70,6 +73,20 @@ func (r *Router) Export(ctx context.Context, spec drivers.ExportSpec) (locations
 		return err
 	})
 	return locations, err
+}
+
+// takeFromNode removes the export that the node's own server has of a share which has been moved to a
+// file server. Two servers would not see each other's locks.
+func (r *Router) takeFromNode(ctx context.Context, spec drivers.ExportSpec) error {
+	view := r.actor.cfg.Cluster.View()
+	if share := view.Share(spec.Share); share == nil || view.FileServerIn(share.Network) == nil {
+		return nil
+	}
+	all, err := r.node.Exports(ctx)
+	if err != nil || !slices.ContainsFunc(all, func(old drivers.ExportSpec) bool { return old.ID == spec.ID }) {
+		return err
+	}
+	return r.node.Unexport(ctx, spec.ID)
 }
 
 // Unexport implements drivers.Exporter.

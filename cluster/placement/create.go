@@ -124,6 +124,8 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		// Use the existing share's protocol, because the default may have changed since its
 		// creation.
 		share.Protocol = old.Protocol
+	case c.Protocol == "" && share.Protocol == "" && v.FileServerIn(share.Network) != nil:
+		share.Protocol = cairn.ProtocolSMB
 	case c.Protocol == "" && share.Protocol == "" && DefaultSynchronousProtocol(v, kind) != "":
 		share.Protocol = DefaultSynchronousProtocol(v, kind)
 	case c.Protocol == "" && share.Protocol == "" && share.Network != "":
@@ -133,6 +135,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 			return nil, err
 		}
 	}
+	c.useFileServer(v, &share, old)
 	desired := cmp.Or(c.Replicas, DefaultReplicas(v, kind, share.Protocol))
 	count := c.replicaCount(kind, desired)
 	if v.CommandVersion() >= fsm.HealingVersion {
@@ -201,7 +204,11 @@ func (c *Creation) choosePools(share, origin *cairn.Share, kind *cairn.ShareType
 		if err := fsm.CheckNetworkProtocol(share.Protocol); err != nil {
 			return nil, err
 		}
-		req.Preferred = v.NodesWithServerFor(req.Fit, req.Size)
+		if server := v.FileServerIn(share.Network); server != nil {
+			req.followFileServer(v, server)
+		} else {
+			req.Preferred = v.NodesWithServerFor(req.Fit, req.Size)
+		}
 	}
 	if c.Adopt != "" {
 		req.Needs = []cairn.Capability{cairn.CapAdopt}

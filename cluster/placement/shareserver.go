@@ -32,6 +32,10 @@ func ReplicaRequest(v *fsm.View, share *cairn.Share) Request {
 // the nodes of a server that the share could then join.
 func (s replicaSet) constrainStandbys(req *Request, active cairn.NodeID) {
 	req.Preferred = nil
+	if req.Network != nil && req.Network.IsOfFileServer() {
+		req.Preferred = commonNodes(s.view, s.view.FileServerIn(req.Network.ID))
+		return
+	}
 	if req.Network == nil || req.Type.Failover != cairn.FailoverAuto {
 		return
 	}

@@ -16,6 +16,7 @@ suggests: [
   btrfs-progs, lvm2, thin-provisioning-tools, zfsutils-linux, e2fsprogs, # pools
   nfs-kernel-server, nfs-ganesha, nfs-ganesha-vfs, # NFS
   samba, samba-vfs-modules, libnss-wrapper, # SMB
+  wsdd2, avahi-daemon, # discovery of file servers
   tgt, open-iscsi, # iSCSI
   nftables, iproute2, # automatic failover, share networks
   restic, qemu-utils, xz-utils, # backups, disk images

@@ -213,6 +213,9 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 			return string(replica.Share)
 		}
 	case cairn.LoopAddress:
+		if id.Instance == FileServers {
+			return string(r.Node)
+		}
 		if s := view.Share(cairn.ShareID(id.Instance)); s != nil && view.ServiceAddress(s.ID).IsValid() && !s.Deleted() && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
@@ -236,6 +239,9 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 	}
 	return ""
 }
+
+// FileServers is the instance of cairn.LoopAddress in which a node probes the file servers of the others.
+const FileServers = "file servers"
 
 // isCleanup reports whether a loop removes what is left of a replica that no longer has a row.
 func isCleanup(view *fsm.View, id cairn.LoopID) bool {

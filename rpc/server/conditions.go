@@ -289,6 +289,9 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopPort.Reason():
 		return "open the port in the node's firewall; if only the other nodes are meant to be blocked, give all nodes the same rule"
 	case cairn.LoopAddress.Reason():
+		if c.Resource.Kind == cairn.KindNode { // It has probed a file server.
+			return "allow the MAC address in the switch or hypervisor, or take the address from the other machine"
+		}
 		return "free the address, or allow it for all nodes in the cloud's port security; an administrator can also choose another: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.LoopObserve.Reason():
 		return "repair the tool or permission that the error names; until then, no share leaves the node because of that check"

@@ -101,6 +101,7 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	response.Notes = slices.Concat(response.GetNotes(), outageNotes(share, desired),
 		newShareMarginNotes(out.view, out.view.FindTypeForCreation(share.GetType()), desired), smbNameNotes(out.view, share))
 	response.Notes = append(response.Notes, newShareAddressNotes(out.view, share, desired)...)
+	response.Notes = append(response.Notes, fileServerNotes(out.view, share, desired)...)
 	return response
 }
 

@@ -168,6 +168,7 @@ var methods = map[string]methodPolicy{
 
 	pb.ShareServerService_GetShareServer_FullMethodName:        {cairn.UserReader, scopeProject, localRead},
 	pb.ShareServerService_ListShareServers_FullMethodName:      {cairn.UserReader, scopeProject, localRead},
+	pb.ShareServerService_CreateFileServer_FullMethodName:      {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ShareServerService_ManageShareServer_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ShareServerService_UnmanageShareServer_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareServerService_DeleteShareServer_FullMethodName:     {cairn.UserMember, scopeProject, leaderChange},

@@ -17,7 +17,7 @@ func isMounted(s *cairn.Share) bool {
 // hasFloatingAddress reports whether a share's address follows it to another node. In a share
 // network, it has the address of its server, which moves with all its shares or with its only one.
 func hasFloatingAddress(v *fsm.View, s *cairn.Share) bool {
-	return v.ServiceAddress(s.ID).IsValid() || s.Network != "" && (v.Type(s.Type).Failover == cairn.FailoverAuto || !v.HasSiblings(s))
+	return v.ServiceAddress(s.ID).IsValid() || s.Network != "" && (v.Type(s.Type).Failover == cairn.FailoverAuto || v.FileServerIn(s.Network) != nil || !v.HasSiblings(s))
 }
 
 // remountNotes warns if mounts do not survive when a replica in the pool to becomes active. If to

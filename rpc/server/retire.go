@@ -73,7 +73,7 @@ func (s *nodeService) retireNode(ctx context.Context, req *pb.DrainNodeRequest) 
 func removalNotes(v *fsm.View, n *cairn.Node, raft Status) (notes []string) {
 	notes = quorumRemovalNotes(v, n, raft)
 	for server := range v.ShareServers("") {
-		if server.Node == n.ID && len(v.ReplicaNodesOfServer(server)) == 0 {
+		if server.Node == n.ID && len(v.ReplicaNodesOfServer(server)) == 0 && v.FileServerIn(server.Network) == nil {
 			notes = append(notes, fmt.Sprintf("%s in project %s has no shares, and is deleted with the node", server.Ref(), server.Project))
 		}
 	}

@@ -81,8 +81,8 @@ func completeShareServers(ctx context.Context, r *runner, _ []string) ([]string,
 }
 
 func (a *App) newShareServerCmd() *cobra.Command {
-	return a.newParentCommand("share-server", "Servers that serve the shares of share networks",
-		a.newShareServerListCmd(), a.newShareServerShowCmd(), a.newShareServerMoveCmd(), a.newShareServerCutOverCmd(), a.newShareServerCancelCmd(),
+	return a.newParentCommand("share-server", "File servers of projects, and the servers of share networks",
+		a.newShareServerCreateCmd(), a.newShareServerListCmd(), a.newShareServerShowCmd(), a.newShareServerMoveCmd(), a.newShareServerCutOverCmd(), a.newShareServerCancelCmd(),
 		a.newShareServerManageCmd(), a.newShareServerUnmanageCmd(), a.newShareServerDeleteCmd())
 }
 

@@ -52,9 +52,10 @@ func (n *Node) newChecks() assembly.Checks {
 			return gate != nil && gate.MayHaveBlockedSince(since)
 		},
 		Periodic: map[cairn.LoopID]func(context.Context) error{
-			{Loop: cairn.LoopSetting, Instance: "added pools"}: n.pools.CheckList,
-			{Loop: cairn.LoopAudit}:                            func(context.Context) error { return n.audit.Err() },
-			{Loop: cairn.LoopCertificate, Instance: "https"}:   func(context.Context) error { return n.credentials.checkValidity(time.Now()) },
+			{Loop: cairn.LoopSetting, Instance: "added pools"}:     n.pools.CheckList,
+			{Loop: cairn.LoopAddress, Instance: loops.FileServers}: n.checkFileServers,
+			{Loop: cairn.LoopAudit}:                                func(context.Context) error { return n.audit.Err() },
+			{Loop: cairn.LoopCertificate, Instance: "https"}:       func(context.Context) error { return n.credentials.checkValidity(time.Now()) },
 		},
 	}
 	if n.sandboxes != nil {

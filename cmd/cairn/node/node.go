@@ -68,7 +68,7 @@ type Node struct {
 	traces       *tracing.Tracer
 	loops        loops.Tracker
 	shareServers *shareserver.Actor
-	sandboxes    *sandbox.Host                  // runs share servers; nil if they are disabled
+	sandboxes    *sandbox.Host                  // runs share servers
 	domain       *nodedomain.Membership         // of the node's own Samba; nil without [smb.domain]
 	samba        atomic.Pointer[samba.Exporter] // the node's own; nil until SMB is enabled
 	mounter      *volumefs.Mounter

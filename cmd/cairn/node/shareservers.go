@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -16,17 +17,12 @@ import (
 // openShareServers creates the actor of this node's share servers. It returns the node's exporters,
 // of which those for NFS and SMB route each export to its server.
 //
-// A node without the section [share_servers] has the actor too: it may have had servers, whose
-// shares must not reach its own exporters.
+// A node without the section [share_servers] runs only file servers.
 func (n *Node) openShareServers(guard drivers.Guard, ports shareserver.Ports) (*shareserver.Actor, map[cairn.Protocol]drivers.Exporter, error) {
 	id, protocols := n.member.Identity(), fileProtocols()
 	config := shareserver.Config{
 		Node: id.Node, Cluster: n.member, Key: id.ClusterKey, Guard: guard, Ports: ports,
-		Start: func(context.Context, sandbox.Spec) (shareserver.Sandbox, error) {
-			return nil, fmt.Errorf("node %s: its configuration has no section [share_servers]: %w", id.Name, cairn.ErrNotSupported)
-		},
-		RemoveState: func(func(cairn.ShareServerID) bool) error { return nil },
-		Wake:        func(key actors.Key) { n.runtime.Wake(key) },
+		Wake: func(key actors.Key) { n.runtime.Wake(key) },
 		Warn: func(server cairn.ShareServerID, warning error) {
 			n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopDomain, Instance: string(server)}, warning)
 		},
@@ -36,10 +32,8 @@ func (n *Node) openShareServers(guard drivers.Guard, ports shareserver.Ports) (*
 			}
 		},
 	}
-	if n.config.ShareServers != nil {
-		if err := n.openSandboxHost(&config); err != nil {
-			return nil, nil, err
-		}
+	if err := n.openSandboxHost(&config); err != nil {
+		return nil, nil, err
 	}
 	n.shareServers = shareserver.New(config)
 	exporters := make(map[cairn.Protocol]drivers.Exporter)
@@ -59,10 +53,10 @@ func (n *Node) routedExporter(server *protocolServer) drivers.Exporter {
 
 // openSandboxHost creates n.sandboxes, and lets the actor with the given configuration use it.
 func (n *Node) openSandboxHost(config *shareserver.Config) error {
-	section, id := n.config.ShareServers, n.member.Identity()
+	section, id := cmp.Or(n.config.ShareServers, &ShareServersConfig{}), n.member.Identity()
 	// This includes a protocol that has failed to start. Open has reported a damaged copy of the settings.
 	withCluster, _ := n.config.WithClusterProtocols()
-	settings, err := section.sandboxConfig(withCluster)
+	settings, err := n.config.ShareServers.sandboxConfig(withCluster)
 	if err != nil {
 		return err
 	}
@@ -75,6 +69,9 @@ func (n *Node) openSandboxHost(config *shareserver.Config) error {
 	config.Support.Networks, config.UnusedDelay, config.RemoveState = n.sandboxes.Networks(), section.unusedDelay(), n.sandboxes.RemoveState
 	config.Support.MaxShares, config.Support.MaxSize = section.support()
 	config.Start = func(ctx context.Context, spec sandbox.Spec) (shareserver.Sandbox, error) {
+		if n.config.ShareServers == nil && spec.Segment.Kind != cairn.SegmentNodes {
+			return nil, fmt.Errorf("node %s: its configuration has no section [share_servers]: %w", id.Name, cairn.ErrNotSupported)
+		}
 		box, err := n.sandboxes.Start(ctx, spec)
 		if err != nil {
 			return nil, err

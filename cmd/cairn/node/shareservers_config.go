@@ -16,7 +16,7 @@ import (
 	"github.com/cairn-storage/cairn/internal/fileserver/sandbox"
 )
 
-// ShareServersConfig configures share servers. The node runs none if the section is absent.
+// ShareServersConfig configures share servers. Without the section, the node runs only file servers.
 type ShareServersConfig struct {
 	MaxShares              int64                   `toml:"max_shares_per_share_server"`
 	MaxSize                string                  `toml:"max_share_server_size"`
@@ -142,6 +142,12 @@ func (c *ShareServersConfig) unusedDelay() time.Duration {
 // Cluster, Account, Used, Lease and Logger.
 func (c *ShareServersConfig) sandboxConfig(config Config) (settings sandbox.Config, err error) {
 	settings.StateDir = filepath.Join(config.DataDir, "share-servers")
+	if smb := config.SMB; smb != nil {
+		settings.SMB = &sandbox.SMB{Encrypt: smb.Encrypt, IgnoreSize: smb.IgnoreSize}
+	}
+	if c == nil { // File servers need no section.
+		return settings, nil
+	}
 	if settings.Networks, err = c.networks(); err != nil {
 		return settings, err
 	}
@@ -150,9 +156,6 @@ func (c *ShareServersConfig) sandboxConfig(config Config) (settings sandbox.Conf
 		if settings.NFS.Grace, err = nfs.gracePeriod(); err != nil {
 			return settings, err
 		}
-	}
-	if smb := config.SMB; smb != nil {
-		settings.SMB = &sandbox.SMB{Encrypt: smb.Encrypt, IgnoreSize: smb.IgnoreSize}
 	}
 	settings.Management, err = config.managementAddresses()
 	return settings, err

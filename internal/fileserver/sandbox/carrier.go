@@ -16,11 +16,17 @@ import (
 // It needs no running server. An error means that this is unknown.
 func (h *Host) CheckLink(physical string) (problem, err error) {
 	i := slices.IndexFunc(h.config.Networks, func(n Network) bool { return n.Name == physical })
-	if i < 0 {
+	var network Network
+	var device netlink.Link
+	switch {
+	case i >= 0:
+		network = h.config.Networks[i]
+		device, err = network.findActiveDevice()
+	case strings.Contains(physical, "/"): // Only the nodes' own networks are named by a CIDR.
+		network, device, err = h.findNetwork(cairn.Segment{Physical: physical, Kind: cairn.SegmentNodes})
+	default:
 		return nil, nil // A standby here would get a server in another subnet.
 	}
-	network := h.config.Networks[i]
-	device, err := network.findActiveDevice()
 	if errors.Is(err, cairn.ErrNotFound) || errors.Is(err, cairn.ErrUnavailable) {
 		return err, nil
 	} else if err != nil {

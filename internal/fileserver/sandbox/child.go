@@ -129,6 +129,7 @@ func (c *child) methods() map[string]handler {
 		"warnings":  handle(c.listWarnings),
 		"member":    handle(c.startMember),
 		"configure": handle(c.configure),
+		"announce":  handle(c.announce),
 		"leave":     handle(c.leave),
 	}
 }

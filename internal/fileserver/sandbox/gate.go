@@ -59,20 +59,35 @@ func gateSets() (frames, replies, tickets *nftables.Set) {
 // each connection on which the server sends, so that a late reply is never retransmitted.
 func (g *gate) create() error {
 	frames, replies, tickets := gateSets()
-	key := &expr.Immediate{Register: 1, Data: element(openKey, 0)[0].Key}
-	isClosed := &expr.Lookup{SourceRegister: 1, SetName: "open", Invert: true}
-	drop := &expr.Verdict{Kind: expr.VerdictDrop}
+	key, isClosed := matchClosed()
 	return g.filter.apply(func(c *nftables.Conn) error {
 		c.AddTable(frames.Table)
 		c.AddTable(replies.Table)
 		err := errors.Join(c.AddSet(frames, nil), c.AddSet(replies, nil), c.AddSet(tickets, nil))
-		addChain(c, frames.Table, "in", nftables.ChainHookIngress, linkName, key, isClosed, drop)
-		addChain(c, frames.Table, "out", nftables.ChainHookEgress, linkName, key, isClosed, drop)
+		addFrameChains(c, linkName)
 		addChain(c, replies.Table, "replies", nftables.ChainHookOutput, "", matchTCP(
 			&expr.Meta{Key: expr.MetaKeyOIF, Register: 1}, isNotLoopback(),
 			key, isClosed, &expr.Reject{Type: unix.NFT_REJECT_TCP_RST})...)
 		return err
 	})
+}
+
+// cover puts another device behind the gate.
+func (g *gate) cover(device string) error {
+	return g.filter.apply(func(c *nftables.Conn) error { addFrameChains(c, device); return nil })
+}
+
+func addFrameChains(c *nftables.Conn, device string) {
+	frames, _, _ := gateSets()
+	key, isClosed := matchClosed()
+	drop := &expr.Verdict{Kind: expr.VerdictDrop}
+	addChain(c, frames.Table, "in-"+device, nftables.ChainHookIngress, device, key, isClosed, drop)
+	addChain(c, frames.Table, "out-"+device, nftables.ChainHookEgress, device, key, isClosed, drop)
+}
+
+// matchClosed returns the two expressions that match while the gate is closed.
+func matchClosed() (key, isClosed expr.Any) {
+	return &expr.Immediate{Register: 1, Data: element(openKey, 0)[0].Key}, &expr.Lookup{SourceRegister: 1, SetName: "open", Invert: true}
 }
 
 // isNotLoopback matches if register 1 has the index of another device.

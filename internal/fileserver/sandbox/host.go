@@ -12,6 +12,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -75,9 +76,6 @@ type Host struct {
 
 // NewHost returns a host without sandboxes. The networks' devices need not exist yet.
 func NewHost(config Config) (*Host, error) {
-	if err := os.MkdirAll(config.StateDir, 0o700); err != nil {
-		return nil, fmt.Errorf("share servers: %w", err)
-	}
 	h := &Host{config: config, nfs: config.NFS, smb: config.SMB, running: make(map[cairn.ShareServerID]*Sandbox)}
 	for _, network := range config.Networks {
 		kinds, err := network.Kinds(config.Management)
@@ -155,6 +153,10 @@ func (h *Host) register(spec Spec) (*Sandbox, error) {
 	if h.running[spec.ID] != nil {
 		return nil, fmt.Errorf("its previous processes have not exited: %w", cairn.ErrExists)
 	}
+	// A rebuilt node may get its protocols later, and could not change them while a server runs.
+	if spec.Segment.Kind == cairn.SegmentNodes && h.smb == nil {
+		return nil, fmt.Errorf("this node does not serve smb: %w", cairn.ErrUnavailable)
+	}
 	h.running[spec.ID] = newSandbox(h, spec)
 	h.running[spec.ID].nfs, h.running[spec.ID].smb = h.nfs, h.smb
 	return h.running[spec.ID], nil
@@ -173,6 +175,9 @@ func (h *Host) stateDir(id cairn.ShareServerID) string {
 // RemoveState removes the state directories of the servers that are neither running nor kept.
 func (h *Host) RemoveState(keep func(cairn.ShareServerID) bool) error {
 	entries, err := os.ReadDir(h.config.StateDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // No server has run yet.
+	}
 	for _, entry := range entries {
 		id := cairn.ShareServerID(entry.Name())
 		if keep(id) {

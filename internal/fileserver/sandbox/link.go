@@ -46,7 +46,7 @@ func (h *Host) createLink(ctx context.Context, spec Spec, inside *namespace) (*l
 	}
 	l := &link{network: inside, addresses: spec.Addresses, release: func() error { return nil }}
 	routes := &netlink.Handle{} // the node's namespace
-	if spec.Segment.Kind != cairn.SegmentFlat {
+	if spec.Segment.Kind != cairn.SegmentFlat && spec.Segment.Kind != cairn.SegmentNodes {
 		g := h.segments.acquire(spec.Segment)
 		l.release = func() error { return h.segments.release(g) }
 		if device, err = g.ensureDevice(ctx, network, device); err != nil {
@@ -92,6 +92,14 @@ func disableRouting(addresses []netip.Prefix) (err error) {
 
 // findNetwork returns the segment's network and device, if servers may attach to it now.
 func (h *Host) findNetwork(segment cairn.Segment) (Network, netlink.Link, error) {
+	if segment.Kind == cairn.SegmentNodes {
+		network, _, err := findNodeNetwork(segment.Physical)
+		if err != nil {
+			return network, nil, err
+		}
+		device, err := network.findActiveDevice()
+		return network, device, err
+	}
 	i := slices.IndexFunc(h.config.Networks, func(n Network) bool { return n.Name == segment.Physical })
 	if i < 0 {
 		return Network{}, nil, fmt.Errorf("this node is not connected to network %s: %w", segment.Physical, cairn.ErrNotSupported)
@@ -126,11 +134,11 @@ func DeriveMAC(id cairn.ShareServerID) net.HardwareAddr {
 	return append(net.HardwareAddr{0x02}, sum[:5]...)
 }
 
-// addVeth connects an interface with the given attributes to a bridge.
-func addVeth(inner netlink.LinkAttrs, bridge netlink.Link) error {
+// createVeth creates an interface with the given attributes, and returns its other end on the node.
+func createVeth(inner netlink.LinkAttrs, mtu int) (*netlink.Veth, error) {
 	// A bridge adopts the lowest MAC address and MTU of its ports, so the port has high ones.
 	outer := netlink.NewLinkAttrs()
-	outer.Name, outer.MTU = fmt.Sprintf("%s%x", portPrefix, []byte(inner.HardwareAddr[1:])), bridge.Attrs().MTU
+	outer.Name, outer.MTU = fmt.Sprintf("%s%x", portPrefix, []byte(inner.HardwareAddr[1:])), mtu
 	outer.HardwareAddr = append(net.HardwareAddr{0xfe}, inner.HardwareAddr[1:]...)
 	veth := netlink.NewVeth(outer)
 	veth.PeerName, veth.PeerHardwareAddr, veth.PeerNamespace, veth.PeerMTU = inner.Name, inner.HardwareAddr, inner.Namespace, uint32(inner.MTU)
@@ -142,13 +150,21 @@ func addVeth(inner netlink.LinkAttrs, bridge netlink.Link) error {
 	if err == nil {
 		// The port needs no link-local address. The call fails on a kernel without IPv6.
 		_ = netlink.LinkSetIP6AddrGenMode(veth, nl.IN6_ADDR_GEN_MODE_NONE)
+	}
+	return veth, err
+}
+
+// addVeth connects an interface with the given attributes to a bridge.
+func addVeth(inner netlink.LinkAttrs, bridge netlink.Link) error {
+	veth, err := createVeth(inner, bridge.Attrs().MTU)
+	if err == nil {
 		err = netlink.LinkSetMaster(veth, bridge)
 	}
 	if err == nil {
 		err = netlink.LinkSetUp(veth)
 	}
 	if err != nil {
-		return fmt.Errorf("add port %s to bridge %s: %w", outer.Name, bridge.Attrs().Name, err)
+		return fmt.Errorf("add port %s to bridge %s: %w", veth.Name, bridge.Attrs().Name, err)
 	}
 	return nil
 }
@@ -210,7 +226,7 @@ func (l *link) check() error {
 // remove deletes the interface at once. The kernel would do so only some time after the last use
 // of the namespace.
 func (l *link) remove() error {
-	return errors.Join(deleteLink(l.network.routes, linkName), l.release())
+	return errors.Join(deleteLink(l.network.routes, linkName), deleteLink(l.network.routes, shortcutName), l.release())
 }
 
 // deleteLink deletes a device if it exists.

@@ -36,6 +36,8 @@ type Spec struct {
 	MTU       int // 0 selects the largest MTU that the segment allows
 	Addresses []netip.Prefix
 	Gateways  []netip.Addr
+	// IsUnused means that no client waits, so a server on the nodes' network first probes its address.
+	IsUnused bool
 	// Verify returns nil if this node may answer the addresses, according to a linearizable read.
 	// It is called whenever the gate is about to open, and must return when its context is done.
 	Verify func(context.Context) error
@@ -111,6 +113,12 @@ func (s *Sandbox) run(ctx context.Context, started chan<- error) {
 
 // setUp starts the child and connects it to the segment. The link comes up only behind the gate.
 func (s *Sandbox) setUp(ctx context.Context) (err error) {
+	isFileServer := s.spec.Segment.Kind == cairn.SegmentNodes
+	if isFileServer && s.spec.IsUnused {
+		if err := checkAddressUnused(ctx, s.spec); err != nil {
+			return err
+		}
+	}
 	if err := s.startChild(ctx); err != nil {
 		return err
 	}
@@ -124,7 +132,16 @@ func (s *Sandbox) setUp(ctx context.Context) (err error) {
 	if err := s.link.configure(ctx, s.spec.Gateways); err != nil {
 		return fmt.Errorf("segment %s: %w", s.spec.Segment, err)
 	}
-	return s.gate.waitUntilOpen(ctx)
+	if !isFileServer {
+		return s.gate.waitUntilOpen(ctx)
+	}
+	if err := s.link.joinNodeNetwork(s.spec, s.gate); err != nil {
+		return fmt.Errorf("segment %s: %w", s.spec.Segment, err)
+	}
+	if err := s.gate.waitUntilOpen(ctx); err != nil {
+		return err
+	}
+	return s.call(ctx, "announce", s.spec.ID, nil)
 }
 
 // spawn creates the child with its state in dir. It adds the flags to the child's namespaces.

@@ -44,6 +44,12 @@ type securityService struct {
 	live                     *pb.SecurityService // nil in a declaration
 }
 
+// isOfFileServer reports whether a network is that of a file server. A file declares neither, and its
+// SMB shares are on the server without naming it.
+func isOfFileServer(n *pb.ShareNetwork) bool {
+	return slices.ContainsFunc(n.GetSubnets(), func(s *pb.Subnet) bool { return s.GetSegment().GetKind() == string(cairn.SegmentNodes) })
+}
+
 // ParseSegment parses PHYSICAL[:KIND[:TAG]]. The cluster chooses what is missing.
 func ParseSegment(text string) (_ *pb.Segment, err error) {
 	physical, rest, _ := strings.Cut(text, ":")
@@ -228,6 +234,14 @@ func (m *Manifest) addNetworksFromListing(l Listing) {
 	}
 	for _, live := range l.Networks {
 		if live.GetStatus() == string(cairn.StatusDeleting) {
+			continue
+		}
+		if isOfFileServer(live) {
+			for _, s := range m.getOrAddProject(live.GetProject()).shares {
+				if s.network == live.GetName() {
+					s.network = ""
+				}
+			}
 			continue
 		}
 		n := &shareNetwork{id: live.GetId(), name: live.GetName(), description: new(live.GetDescription())}

@@ -99,7 +99,7 @@ type Segment struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Name of the physical network, as nodes declare it.
 	PhysicalNetwork string `protobuf:"bytes,1,opt,name=physical_network,json=physicalNetwork,proto3" json:"physical_network,omitempty"`
-	// flat, vlan or vxlan.
+	// flat, vlan or vxlan. A file server has the kind nodes, with a CIDR as its physical network.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	// VLAN ID or VXLAN network identifier; 0 for a flat segment.
 	Tag           int64 `protobuf:"varint,3,opt,name=tag,proto3" json:"tag,omitempty"`
@@ -3853,6 +3853,153 @@ func (x *ListShareServersResponse) GetNextPageToken() string {
 	return ""
 }
 
+// CreateFileServerRequest describes the server.
+type CreateFileServerRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The project; empty means the caller's.
+	Project string `protobuf:"bytes,2,opt,name=project,proto3" json:"project,omitempty"`
+	// Host name of up to 15 characters. The server's share network gets the same name.
+	Name string `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	// An unused IPv4 address in a network of the nodes. It needs its prefix length unless an address
+	// range is in that network. Empty takes an address of a range.
+	Address string `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"`
+	// IDs or names of existing SMB shares to move to the server. Their old locations stop working.
+	Shares        []string `protobuf:"bytes,5,rep,name=shares,proto3" json:"shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateFileServerRequest) Reset() {
+	*x = CreateFileServerRequest{}
+	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateFileServerRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateFileServerRequest) ProtoMessage() {}
+
+func (x *CreateFileServerRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateFileServerRequest.ProtoReflect.Descriptor instead.
+func (*CreateFileServerRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{50}
+}
+
+func (x *CreateFileServerRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *CreateFileServerRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *CreateFileServerRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *CreateFileServerRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *CreateFileServerRequest) GetShares() []string {
+	if x != nil {
+		return x.Shares
+	}
+	return nil
+}
+
+// CreateFileServerResponse holds the server, most likely still "starting".
+type CreateFileServerResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The server.
+	Server *ShareServer `protobuf:"bytes,1,opt,name=server,proto3" json:"server,omitempty"`
+	// The task of the request. It is unset in a dry run, and if the server existed.
+	Task *Task `protobuf:"bytes,2,opt,name=task,proto3" json:"task,omitempty"`
+	// Names of the project's SMB shares that are still served at the nodes' or service addresses.
+	OtherShares   []string `protobuf:"bytes,3,rep,name=other_shares,json=otherShares,proto3" json:"other_shares,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *CreateFileServerResponse) Reset() {
+	*x = CreateFileServerResponse{}
+	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CreateFileServerResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CreateFileServerResponse) ProtoMessage() {}
+
+func (x *CreateFileServerResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CreateFileServerResponse.ProtoReflect.Descriptor instead.
+func (*CreateFileServerResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *CreateFileServerResponse) GetServer() *ShareServer {
+	if x != nil {
+		return x.Server
+	}
+	return nil
+}
+
+func (x *CreateFileServerResponse) GetTask() *Task {
+	if x != nil {
+		return x.Task
+	}
+	return nil
+}
+
+func (x *CreateFileServerResponse) GetOtherShares() []string {
+	if x != nil {
+		return x.OtherShares
+	}
+	return nil
+}
+
 // ManageShareServerRequest describes the server.
 type ManageShareServerRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3879,7 +4026,7 @@ type ManageShareServerRequest struct {
 
 func (x *ManageShareServerRequest) Reset() {
 	*x = ManageShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	mi := &file_cairn_v1_network_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3891,7 +4038,7 @@ func (x *ManageShareServerRequest) String() string {
 func (*ManageShareServerRequest) ProtoMessage() {}
 
 func (x *ManageShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[50]
+	mi := &file_cairn_v1_network_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3904,7 +4051,7 @@ func (x *ManageShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareServerRequest.ProtoReflect.Descriptor instead.
 func (*ManageShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ManageShareServerRequest) GetMutation() *Mutation {
@@ -3976,7 +4123,7 @@ type ManageShareServerResponse struct {
 
 func (x *ManageShareServerResponse) Reset() {
 	*x = ManageShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	mi := &file_cairn_v1_network_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3988,7 +4135,7 @@ func (x *ManageShareServerResponse) String() string {
 func (*ManageShareServerResponse) ProtoMessage() {}
 
 func (x *ManageShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[51]
+	mi := &file_cairn_v1_network_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4001,7 +4148,7 @@ func (x *ManageShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ManageShareServerResponse.ProtoReflect.Descriptor instead.
 func (*ManageShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ManageShareServerResponse) GetServer() *ShareServer {
@@ -4031,7 +4178,7 @@ type UnmanageShareServerRequest struct {
 
 func (x *UnmanageShareServerRequest) Reset() {
 	*x = UnmanageShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[52]
+	mi := &file_cairn_v1_network_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4043,7 +4190,7 @@ func (x *UnmanageShareServerRequest) String() string {
 func (*UnmanageShareServerRequest) ProtoMessage() {}
 
 func (x *UnmanageShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[52]
+	mi := &file_cairn_v1_network_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4056,7 +4203,7 @@ func (x *UnmanageShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareServerRequest.ProtoReflect.Descriptor instead.
 func (*UnmanageShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UnmanageShareServerRequest) GetMutation() *Mutation {
@@ -4086,7 +4233,7 @@ type UnmanageShareServerResponse struct {
 
 func (x *UnmanageShareServerResponse) Reset() {
 	*x = UnmanageShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[53]
+	mi := &file_cairn_v1_network_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4098,7 +4245,7 @@ func (x *UnmanageShareServerResponse) String() string {
 func (*UnmanageShareServerResponse) ProtoMessage() {}
 
 func (x *UnmanageShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[53]
+	mi := &file_cairn_v1_network_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4111,7 +4258,7 @@ func (x *UnmanageShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UnmanageShareServerResponse.ProtoReflect.Descriptor instead.
 func (*UnmanageShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UnmanageShareServerResponse) GetId() string {
@@ -4141,7 +4288,7 @@ type DeleteShareServerRequest struct {
 
 func (x *DeleteShareServerRequest) Reset() {
 	*x = DeleteShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[54]
+	mi := &file_cairn_v1_network_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4153,7 +4300,7 @@ func (x *DeleteShareServerRequest) String() string {
 func (*DeleteShareServerRequest) ProtoMessage() {}
 
 func (x *DeleteShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[54]
+	mi := &file_cairn_v1_network_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4166,7 +4313,7 @@ func (x *DeleteShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareServerRequest.ProtoReflect.Descriptor instead.
 func (*DeleteShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeleteShareServerRequest) GetMutation() *Mutation {
@@ -4196,7 +4343,7 @@ type DeleteShareServerResponse struct {
 
 func (x *DeleteShareServerResponse) Reset() {
 	*x = DeleteShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[55]
+	mi := &file_cairn_v1_network_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4208,7 +4355,7 @@ func (x *DeleteShareServerResponse) String() string {
 func (*DeleteShareServerResponse) ProtoMessage() {}
 
 func (x *DeleteShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[55]
+	mi := &file_cairn_v1_network_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4221,7 +4368,7 @@ func (x *DeleteShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteShareServerResponse.ProtoReflect.Descriptor instead.
 func (*DeleteShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *DeleteShareServerResponse) GetId() string {
@@ -4257,7 +4404,7 @@ type MoveShareServerRequest struct {
 
 func (x *MoveShareServerRequest) Reset() {
 	*x = MoveShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[56]
+	mi := &file_cairn_v1_network_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4269,7 +4416,7 @@ func (x *MoveShareServerRequest) String() string {
 func (*MoveShareServerRequest) ProtoMessage() {}
 
 func (x *MoveShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[56]
+	mi := &file_cairn_v1_network_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4282,7 +4429,7 @@ func (x *MoveShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareServerRequest.ProtoReflect.Descriptor instead.
 func (*MoveShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *MoveShareServerRequest) GetMutation() *Mutation {
@@ -4337,7 +4484,7 @@ type MoveShareServerResponse struct {
 
 func (x *MoveShareServerResponse) Reset() {
 	*x = MoveShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[57]
+	mi := &file_cairn_v1_network_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4349,7 +4496,7 @@ func (x *MoveShareServerResponse) String() string {
 func (*MoveShareServerResponse) ProtoMessage() {}
 
 func (x *MoveShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[57]
+	mi := &file_cairn_v1_network_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4362,7 +4509,7 @@ func (x *MoveShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MoveShareServerResponse.ProtoReflect.Descriptor instead.
 func (*MoveShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *MoveShareServerResponse) GetServer() *ShareServer {
@@ -4408,7 +4555,7 @@ type ShareCopy struct {
 
 func (x *ShareCopy) Reset() {
 	*x = ShareCopy{}
-	mi := &file_cairn_v1_network_proto_msgTypes[58]
+	mi := &file_cairn_v1_network_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4420,7 +4567,7 @@ func (x *ShareCopy) String() string {
 func (*ShareCopy) ProtoMessage() {}
 
 func (x *ShareCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[58]
+	mi := &file_cairn_v1_network_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4433,7 +4580,7 @@ func (x *ShareCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareCopy.ProtoReflect.Descriptor instead.
 func (*ShareCopy) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ShareCopy) GetShare() string {
@@ -4470,7 +4617,7 @@ type CutOverShareServerRequest struct {
 
 func (x *CutOverShareServerRequest) Reset() {
 	*x = CutOverShareServerRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[59]
+	mi := &file_cairn_v1_network_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4482,7 +4629,7 @@ func (x *CutOverShareServerRequest) String() string {
 func (*CutOverShareServerRequest) ProtoMessage() {}
 
 func (x *CutOverShareServerRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[59]
+	mi := &file_cairn_v1_network_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4495,7 +4642,7 @@ func (x *CutOverShareServerRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareServerRequest.ProtoReflect.Descriptor instead.
 func (*CutOverShareServerRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CutOverShareServerRequest) GetMutation() *Mutation {
@@ -4523,7 +4670,7 @@ type CutOverShareServerResponse struct {
 
 func (x *CutOverShareServerResponse) Reset() {
 	*x = CutOverShareServerResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[60]
+	mi := &file_cairn_v1_network_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4535,7 +4682,7 @@ func (x *CutOverShareServerResponse) String() string {
 func (*CutOverShareServerResponse) ProtoMessage() {}
 
 func (x *CutOverShareServerResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[60]
+	mi := &file_cairn_v1_network_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4548,7 +4695,7 @@ func (x *CutOverShareServerResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CutOverShareServerResponse.ProtoReflect.Descriptor instead.
 func (*CutOverShareServerResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CutOverShareServerResponse) GetServer() *ShareServer {
@@ -4571,7 +4718,7 @@ type CancelShareServerMoveRequest struct {
 
 func (x *CancelShareServerMoveRequest) Reset() {
 	*x = CancelShareServerMoveRequest{}
-	mi := &file_cairn_v1_network_proto_msgTypes[61]
+	mi := &file_cairn_v1_network_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4583,7 +4730,7 @@ func (x *CancelShareServerMoveRequest) String() string {
 func (*CancelShareServerMoveRequest) ProtoMessage() {}
 
 func (x *CancelShareServerMoveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[61]
+	mi := &file_cairn_v1_network_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4596,7 +4743,7 @@ func (x *CancelShareServerMoveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelShareServerMoveRequest.ProtoReflect.Descriptor instead.
 func (*CancelShareServerMoveRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *CancelShareServerMoveRequest) GetMutation() *Mutation {
@@ -4624,7 +4771,7 @@ type CancelShareServerMoveResponse struct {
 
 func (x *CancelShareServerMoveResponse) Reset() {
 	*x = CancelShareServerMoveResponse{}
-	mi := &file_cairn_v1_network_proto_msgTypes[62]
+	mi := &file_cairn_v1_network_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4636,7 +4783,7 @@ func (x *CancelShareServerMoveResponse) String() string {
 func (*CancelShareServerMoveResponse) ProtoMessage() {}
 
 func (x *CancelShareServerMoveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_network_proto_msgTypes[62]
+	mi := &file_cairn_v1_network_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4649,7 +4796,7 @@ func (x *CancelShareServerMoveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CancelShareServerMoveResponse.ProtoReflect.Descriptor instead.
 func (*CancelShareServerMoveResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_network_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_network_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *CancelShareServerMoveResponse) GetServer() *ShareServer {
@@ -4996,7 +5143,17 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"page_token\x18\x06 \x01(\tR\tpageToken\"s\n" +
 	"\x18ListShareServersResponse\x12/\n" +
 	"\aservers\x18\x01 \x03(\v2\x15.cairn.v1.ShareServerR\aservers\x12&\n" +
-	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xf7\x02\n" +
+	"\x0fnext_page_token\x18\x02 \x01(\tR\rnextPageToken\"\xa9\x01\n" +
+	"\x17CreateFileServerRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
+	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
+	"\x04name\x18\x03 \x01(\tR\x04name\x12\x18\n" +
+	"\aaddress\x18\x04 \x01(\tR\aaddress\x12\x16\n" +
+	"\x06shares\x18\x05 \x03(\tR\x06shares\"\x90\x01\n" +
+	"\x18CreateFileServerResponse\x12-\n" +
+	"\x06server\x18\x01 \x01(\v2\x15.cairn.v1.ShareServerR\x06server\x12\"\n" +
+	"\x04task\x18\x02 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12!\n" +
+	"\fother_shares\x18\x03 \x03(\tR\votherShares\"\xf7\x02\n" +
 	"\x18ManageShareServerRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x18\n" +
 	"\anetwork\x18\x02 \x01(\tR\anetwork\x12\x18\n" +
@@ -5067,10 +5224,11 @@ const file_cairn_v1_network_proto_rawDesc = "" +
 	"\x12GetSecurityService\x12#.cairn.v1.GetSecurityServiceRequest\x1a$.cairn.v1.GetSecurityServiceResponse\x12e\n" +
 	"\x14ListSecurityServices\x12%.cairn.v1.ListSecurityServicesRequest\x1a&.cairn.v1.ListSecurityServicesResponse\x12h\n" +
 	"\x15UpdateSecurityService\x12&.cairn.v1.UpdateSecurityServiceRequest\x1a'.cairn.v1.UpdateSecurityServiceResponse\x12h\n" +
-	"\x15DeleteSecurityService\x12&.cairn.v1.DeleteSecurityServiceRequest\x1a'.cairn.v1.DeleteSecurityServiceResponse2\x87\x06\n" +
+	"\x15DeleteSecurityService\x12&.cairn.v1.DeleteSecurityServiceRequest\x1a'.cairn.v1.DeleteSecurityServiceResponse2\xe2\x06\n" +
 	"\x12ShareServerService\x12S\n" +
 	"\x0eGetShareServer\x12\x1f.cairn.v1.GetShareServerRequest\x1a .cairn.v1.GetShareServerResponse\x12Y\n" +
-	"\x10ListShareServers\x12!.cairn.v1.ListShareServersRequest\x1a\".cairn.v1.ListShareServersResponse\x12\\\n" +
+	"\x10ListShareServers\x12!.cairn.v1.ListShareServersRequest\x1a\".cairn.v1.ListShareServersResponse\x12Y\n" +
+	"\x10CreateFileServer\x12!.cairn.v1.CreateFileServerRequest\x1a\".cairn.v1.CreateFileServerResponse\x12\\\n" +
 	"\x11ManageShareServer\x12\".cairn.v1.ManageShareServerRequest\x1a#.cairn.v1.ManageShareServerResponse\x12b\n" +
 	"\x13UnmanageShareServer\x12$.cairn.v1.UnmanageShareServerRequest\x1a%.cairn.v1.UnmanageShareServerResponse\x12\\\n" +
 	"\x11DeleteShareServer\x12\".cairn.v1.DeleteShareServerRequest\x1a#.cairn.v1.DeleteShareServerResponse\x12V\n" +
@@ -5090,7 +5248,7 @@ func file_cairn_v1_network_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_network_proto_rawDescData
 }
 
-var file_cairn_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 70)
+var file_cairn_v1_network_proto_msgTypes = make([]protoimpl.MessageInfo, 72)
 var file_cairn_v1_network_proto_goTypes = []any{
 	(*Addressing)(nil),                    // 0: cairn.v1.Addressing
 	(*Segment)(nil),                       // 1: cairn.v1.Segment
@@ -5142,164 +5300,171 @@ var file_cairn_v1_network_proto_goTypes = []any{
 	(*GetShareServerResponse)(nil),        // 47: cairn.v1.GetShareServerResponse
 	(*ListShareServersRequest)(nil),       // 48: cairn.v1.ListShareServersRequest
 	(*ListShareServersResponse)(nil),      // 49: cairn.v1.ListShareServersResponse
-	(*ManageShareServerRequest)(nil),      // 50: cairn.v1.ManageShareServerRequest
-	(*ManageShareServerResponse)(nil),     // 51: cairn.v1.ManageShareServerResponse
-	(*UnmanageShareServerRequest)(nil),    // 52: cairn.v1.UnmanageShareServerRequest
-	(*UnmanageShareServerResponse)(nil),   // 53: cairn.v1.UnmanageShareServerResponse
-	(*DeleteShareServerRequest)(nil),      // 54: cairn.v1.DeleteShareServerRequest
-	(*DeleteShareServerResponse)(nil),     // 55: cairn.v1.DeleteShareServerResponse
-	(*MoveShareServerRequest)(nil),        // 56: cairn.v1.MoveShareServerRequest
-	(*MoveShareServerResponse)(nil),       // 57: cairn.v1.MoveShareServerResponse
-	(*ShareCopy)(nil),                     // 58: cairn.v1.ShareCopy
-	(*CutOverShareServerRequest)(nil),     // 59: cairn.v1.CutOverShareServerRequest
-	(*CutOverShareServerResponse)(nil),    // 60: cairn.v1.CutOverShareServerResponse
-	(*CancelShareServerMoveRequest)(nil),  // 61: cairn.v1.CancelShareServerMoveRequest
-	(*CancelShareServerMoveResponse)(nil), // 62: cairn.v1.CancelShareServerMoveResponse
-	nil,                                   // 63: cairn.v1.Subnet.AnnotationsEntry
-	nil,                                   // 64: cairn.v1.ShareNetwork.AnnotationsEntry
-	nil,                                   // 65: cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
-	nil,                                   // 66: cairn.v1.SecurityService.AnnotationsEntry
-	nil,                                   // 67: cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
-	nil,                                   // 68: cairn.v1.ShareServer.AnnotationsEntry
-	nil,                                   // 69: cairn.v1.ManageShareServerRequest.AnnotationsEntry
-	(*Mutation)(nil),                      // 70: cairn.v1.Mutation
-	(*Read)(nil),                          // 71: cairn.v1.Read
-	(*Share)(nil),                         // 72: cairn.v1.Share
-	(*Fault)(nil),                         // 73: cairn.v1.Fault
-	(*Condition)(nil),                     // 74: cairn.v1.Condition
-	(*Task)(nil),                          // 75: cairn.v1.Task
+	(*CreateFileServerRequest)(nil),       // 50: cairn.v1.CreateFileServerRequest
+	(*CreateFileServerResponse)(nil),      // 51: cairn.v1.CreateFileServerResponse
+	(*ManageShareServerRequest)(nil),      // 52: cairn.v1.ManageShareServerRequest
+	(*ManageShareServerResponse)(nil),     // 53: cairn.v1.ManageShareServerResponse
+	(*UnmanageShareServerRequest)(nil),    // 54: cairn.v1.UnmanageShareServerRequest
+	(*UnmanageShareServerResponse)(nil),   // 55: cairn.v1.UnmanageShareServerResponse
+	(*DeleteShareServerRequest)(nil),      // 56: cairn.v1.DeleteShareServerRequest
+	(*DeleteShareServerResponse)(nil),     // 57: cairn.v1.DeleteShareServerResponse
+	(*MoveShareServerRequest)(nil),        // 58: cairn.v1.MoveShareServerRequest
+	(*MoveShareServerResponse)(nil),       // 59: cairn.v1.MoveShareServerResponse
+	(*ShareCopy)(nil),                     // 60: cairn.v1.ShareCopy
+	(*CutOverShareServerRequest)(nil),     // 61: cairn.v1.CutOverShareServerRequest
+	(*CutOverShareServerResponse)(nil),    // 62: cairn.v1.CutOverShareServerResponse
+	(*CancelShareServerMoveRequest)(nil),  // 63: cairn.v1.CancelShareServerMoveRequest
+	(*CancelShareServerMoveResponse)(nil), // 64: cairn.v1.CancelShareServerMoveResponse
+	nil,                                   // 65: cairn.v1.Subnet.AnnotationsEntry
+	nil,                                   // 66: cairn.v1.ShareNetwork.AnnotationsEntry
+	nil,                                   // 67: cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
+	nil,                                   // 68: cairn.v1.SecurityService.AnnotationsEntry
+	nil,                                   // 69: cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
+	nil,                                   // 70: cairn.v1.ShareServer.AnnotationsEntry
+	nil,                                   // 71: cairn.v1.ManageShareServerRequest.AnnotationsEntry
+	(*Mutation)(nil),                      // 72: cairn.v1.Mutation
+	(*Read)(nil),                          // 73: cairn.v1.Read
+	(*Share)(nil),                         // 74: cairn.v1.Share
+	(*Fault)(nil),                         // 75: cairn.v1.Fault
+	(*Condition)(nil),                     // 76: cairn.v1.Condition
+	(*Task)(nil),                          // 77: cairn.v1.Task
 }
 var file_cairn_v1_network_proto_depIdxs = []int32{
 	0,   // 0: cairn.v1.SegmentRange.ipv4:type_name -> cairn.v1.Addressing
 	0,   // 1: cairn.v1.SegmentRange.ipv6:type_name -> cairn.v1.Addressing
-	70,  // 2: cairn.v1.CreateSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 2: cairn.v1.CreateSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
 	2,   // 3: cairn.v1.CreateSegmentRangeRequest.range:type_name -> cairn.v1.SegmentRange
 	2,   // 4: cairn.v1.CreateSegmentRangeResponse.range:type_name -> cairn.v1.SegmentRange
-	71,  // 5: cairn.v1.ListSegmentRangesRequest.read:type_name -> cairn.v1.Read
+	73,  // 5: cairn.v1.ListSegmentRangesRequest.read:type_name -> cairn.v1.Read
 	2,   // 6: cairn.v1.ListSegmentRangesResponse.ranges:type_name -> cairn.v1.SegmentRange
-	70,  // 7: cairn.v1.DeleteSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 8: cairn.v1.AddAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 7: cairn.v1.DeleteSegmentRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 8: cairn.v1.AddAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
 	9,   // 9: cairn.v1.AddAddressRangeRequest.range:type_name -> cairn.v1.AddressRange
 	9,   // 10: cairn.v1.AddAddressRangeResponse.range:type_name -> cairn.v1.AddressRange
-	71,  // 11: cairn.v1.ListAddressRangesRequest.read:type_name -> cairn.v1.Read
+	73,  // 11: cairn.v1.ListAddressRangesRequest.read:type_name -> cairn.v1.Read
 	9,   // 12: cairn.v1.ListAddressRangesResponse.ranges:type_name -> cairn.v1.AddressRange
-	70,  // 13: cairn.v1.RemoveAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 14: cairn.v1.AssignServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
-	72,  // 15: cairn.v1.AssignServiceAddressResponse.share:type_name -> cairn.v1.Share
+	72,  // 13: cairn.v1.RemoveAddressRangeRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 14: cairn.v1.AssignServiceAddressRequest.mutation:type_name -> cairn.v1.Mutation
+	74,  // 15: cairn.v1.AssignServiceAddressResponse.share:type_name -> cairn.v1.Share
 	1,   // 16: cairn.v1.Subnet.segment:type_name -> cairn.v1.Segment
 	0,   // 17: cairn.v1.Subnet.ipv4:type_name -> cairn.v1.Addressing
 	0,   // 18: cairn.v1.Subnet.ipv6:type_name -> cairn.v1.Addressing
-	63,  // 19: cairn.v1.Subnet.annotations:type_name -> cairn.v1.Subnet.AnnotationsEntry
-	64,  // 20: cairn.v1.ShareNetwork.annotations:type_name -> cairn.v1.ShareNetwork.AnnotationsEntry
+	65,  // 19: cairn.v1.Subnet.annotations:type_name -> cairn.v1.Subnet.AnnotationsEntry
+	66,  // 20: cairn.v1.ShareNetwork.annotations:type_name -> cairn.v1.ShareNetwork.AnnotationsEntry
 	18,  // 21: cairn.v1.ShareNetwork.subnets:type_name -> cairn.v1.Subnet
 	20,  // 22: cairn.v1.ShareNetwork.security_services:type_name -> cairn.v1.AttachedService
-	70,  // 23: cairn.v1.CreateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	65,  // 24: cairn.v1.CreateShareNetworkRequest.annotations:type_name -> cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
+	72,  // 23: cairn.v1.CreateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	67,  // 24: cairn.v1.CreateShareNetworkRequest.annotations:type_name -> cairn.v1.CreateShareNetworkRequest.AnnotationsEntry
 	18,  // 25: cairn.v1.CreateShareNetworkRequest.subnets:type_name -> cairn.v1.Subnet
 	19,  // 26: cairn.v1.CreateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	71,  // 27: cairn.v1.GetShareNetworkRequest.read:type_name -> cairn.v1.Read
+	73,  // 27: cairn.v1.GetShareNetworkRequest.read:type_name -> cairn.v1.Read
 	19,  // 28: cairn.v1.GetShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	71,  // 29: cairn.v1.ListShareNetworksRequest.read:type_name -> cairn.v1.Read
+	73,  // 29: cairn.v1.ListShareNetworksRequest.read:type_name -> cairn.v1.Read
 	19,  // 30: cairn.v1.ListShareNetworksResponse.networks:type_name -> cairn.v1.ShareNetwork
-	70,  // 31: cairn.v1.UpdateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 31: cairn.v1.UpdateShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
 	18,  // 32: cairn.v1.UpdateShareNetworkRequest.add_subnets:type_name -> cairn.v1.Subnet
 	19,  // 33: cairn.v1.UpdateShareNetworkResponse.network:type_name -> cairn.v1.ShareNetwork
-	70,  // 34: cairn.v1.DeleteShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	66,  // 35: cairn.v1.SecurityService.annotations:type_name -> cairn.v1.SecurityService.AnnotationsEntry
+	72,  // 34: cairn.v1.DeleteShareNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	68,  // 35: cairn.v1.SecurityService.annotations:type_name -> cairn.v1.SecurityService.AnnotationsEntry
 	31,  // 36: cairn.v1.SecurityService.directory:type_name -> cairn.v1.Directory
-	70,  // 37: cairn.v1.CreateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
-	67,  // 38: cairn.v1.CreateSecurityServiceRequest.annotations:type_name -> cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
+	72,  // 37: cairn.v1.CreateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	69,  // 38: cairn.v1.CreateSecurityServiceRequest.annotations:type_name -> cairn.v1.CreateSecurityServiceRequest.AnnotationsEntry
 	31,  // 39: cairn.v1.CreateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
 	32,  // 40: cairn.v1.CreateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	71,  // 41: cairn.v1.GetSecurityServiceRequest.read:type_name -> cairn.v1.Read
+	73,  // 41: cairn.v1.GetSecurityServiceRequest.read:type_name -> cairn.v1.Read
 	32,  // 42: cairn.v1.GetSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	71,  // 43: cairn.v1.ListSecurityServicesRequest.read:type_name -> cairn.v1.Read
+	73,  // 43: cairn.v1.ListSecurityServicesRequest.read:type_name -> cairn.v1.Read
 	32,  // 44: cairn.v1.ListSecurityServicesResponse.services:type_name -> cairn.v1.SecurityService
-	70,  // 45: cairn.v1.UpdateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	72,  // 45: cairn.v1.UpdateSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
 	31,  // 46: cairn.v1.UpdateSecurityServiceRequest.directory:type_name -> cairn.v1.Directory
 	32,  // 47: cairn.v1.UpdateSecurityServiceResponse.service:type_name -> cairn.v1.SecurityService
-	70,  // 48: cairn.v1.DeleteSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
-	73,  // 49: cairn.v1.ShareServer.fault:type_name -> cairn.v1.Fault
-	74,  // 50: cairn.v1.ShareServer.conditions:type_name -> cairn.v1.Condition
+	72,  // 48: cairn.v1.DeleteSecurityServiceRequest.mutation:type_name -> cairn.v1.Mutation
+	75,  // 49: cairn.v1.ShareServer.fault:type_name -> cairn.v1.Fault
+	76,  // 50: cairn.v1.ShareServer.conditions:type_name -> cairn.v1.Condition
 	44,  // 51: cairn.v1.ShareServer.shares:type_name -> cairn.v1.ServedShare
 	45,  // 52: cairn.v1.ShareServer.move:type_name -> cairn.v1.ServerMove
-	68,  // 53: cairn.v1.ShareServer.annotations:type_name -> cairn.v1.ShareServer.AnnotationsEntry
-	73,  // 54: cairn.v1.ServerMove.fault:type_name -> cairn.v1.Fault
-	71,  // 55: cairn.v1.GetShareServerRequest.read:type_name -> cairn.v1.Read
+	70,  // 53: cairn.v1.ShareServer.annotations:type_name -> cairn.v1.ShareServer.AnnotationsEntry
+	75,  // 54: cairn.v1.ServerMove.fault:type_name -> cairn.v1.Fault
+	73,  // 55: cairn.v1.GetShareServerRequest.read:type_name -> cairn.v1.Read
 	43,  // 56: cairn.v1.GetShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	71,  // 57: cairn.v1.ListShareServersRequest.read:type_name -> cairn.v1.Read
+	73,  // 57: cairn.v1.ListShareServersRequest.read:type_name -> cairn.v1.Read
 	43,  // 58: cairn.v1.ListShareServersResponse.servers:type_name -> cairn.v1.ShareServer
-	70,  // 59: cairn.v1.ManageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	69,  // 60: cairn.v1.ManageShareServerRequest.annotations:type_name -> cairn.v1.ManageShareServerRequest.AnnotationsEntry
-	43,  // 61: cairn.v1.ManageShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	75,  // 62: cairn.v1.ManageShareServerResponse.task:type_name -> cairn.v1.Task
-	70,  // 63: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	75,  // 64: cairn.v1.UnmanageShareServerResponse.task:type_name -> cairn.v1.Task
-	70,  // 65: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	75,  // 66: cairn.v1.DeleteShareServerResponse.task:type_name -> cairn.v1.Task
-	70,  // 67: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	43,  // 68: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	58,  // 69: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
-	75,  // 70: cairn.v1.MoveShareServerResponse.task:type_name -> cairn.v1.Task
-	70,  // 71: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
-	43,  // 72: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
-	70,  // 73: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
-	43,  // 74: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
-	3,   // 75: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
-	5,   // 76: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
-	7,   // 77: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
-	21,  // 78: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
-	23,  // 79: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
-	25,  // 80: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
-	27,  // 81: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
-	29,  // 82: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
-	10,  // 83: cairn.v1.NetworkService.AddAddressRange:input_type -> cairn.v1.AddAddressRangeRequest
-	12,  // 84: cairn.v1.NetworkService.ListAddressRanges:input_type -> cairn.v1.ListAddressRangesRequest
-	14,  // 85: cairn.v1.NetworkService.RemoveAddressRange:input_type -> cairn.v1.RemoveAddressRangeRequest
-	16,  // 86: cairn.v1.NetworkService.AssignServiceAddress:input_type -> cairn.v1.AssignServiceAddressRequest
-	33,  // 87: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
-	35,  // 88: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
-	37,  // 89: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
-	39,  // 90: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
-	41,  // 91: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
-	46,  // 92: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
-	48,  // 93: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
-	50,  // 94: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
-	52,  // 95: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
-	54,  // 96: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
-	56,  // 97: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
-	59,  // 98: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
-	61,  // 99: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
-	4,   // 100: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
-	6,   // 101: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
-	8,   // 102: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
-	22,  // 103: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
-	24,  // 104: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
-	26,  // 105: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
-	28,  // 106: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
-	30,  // 107: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
-	11,  // 108: cairn.v1.NetworkService.AddAddressRange:output_type -> cairn.v1.AddAddressRangeResponse
-	13,  // 109: cairn.v1.NetworkService.ListAddressRanges:output_type -> cairn.v1.ListAddressRangesResponse
-	15,  // 110: cairn.v1.NetworkService.RemoveAddressRange:output_type -> cairn.v1.RemoveAddressRangeResponse
-	17,  // 111: cairn.v1.NetworkService.AssignServiceAddress:output_type -> cairn.v1.AssignServiceAddressResponse
-	34,  // 112: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
-	36,  // 113: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
-	38,  // 114: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
-	40,  // 115: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
-	42,  // 116: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
-	47,  // 117: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
-	49,  // 118: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
-	51,  // 119: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
-	53,  // 120: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
-	55,  // 121: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
-	57,  // 122: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
-	60,  // 123: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
-	62,  // 124: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
-	100, // [100:125] is the sub-list for method output_type
-	75,  // [75:100] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	72,  // 59: cairn.v1.CreateFileServerRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 60: cairn.v1.CreateFileServerResponse.server:type_name -> cairn.v1.ShareServer
+	77,  // 61: cairn.v1.CreateFileServerResponse.task:type_name -> cairn.v1.Task
+	72,  // 62: cairn.v1.ManageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	71,  // 63: cairn.v1.ManageShareServerRequest.annotations:type_name -> cairn.v1.ManageShareServerRequest.AnnotationsEntry
+	43,  // 64: cairn.v1.ManageShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	77,  // 65: cairn.v1.ManageShareServerResponse.task:type_name -> cairn.v1.Task
+	72,  // 66: cairn.v1.UnmanageShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	77,  // 67: cairn.v1.UnmanageShareServerResponse.task:type_name -> cairn.v1.Task
+	72,  // 68: cairn.v1.DeleteShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	77,  // 69: cairn.v1.DeleteShareServerResponse.task:type_name -> cairn.v1.Task
+	72,  // 70: cairn.v1.MoveShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 71: cairn.v1.MoveShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	60,  // 72: cairn.v1.MoveShareServerResponse.copies:type_name -> cairn.v1.ShareCopy
+	77,  // 73: cairn.v1.MoveShareServerResponse.task:type_name -> cairn.v1.Task
+	72,  // 74: cairn.v1.CutOverShareServerRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 75: cairn.v1.CutOverShareServerResponse.server:type_name -> cairn.v1.ShareServer
+	72,  // 76: cairn.v1.CancelShareServerMoveRequest.mutation:type_name -> cairn.v1.Mutation
+	43,  // 77: cairn.v1.CancelShareServerMoveResponse.server:type_name -> cairn.v1.ShareServer
+	3,   // 78: cairn.v1.NetworkService.CreateSegmentRange:input_type -> cairn.v1.CreateSegmentRangeRequest
+	5,   // 79: cairn.v1.NetworkService.ListSegmentRanges:input_type -> cairn.v1.ListSegmentRangesRequest
+	7,   // 80: cairn.v1.NetworkService.DeleteSegmentRange:input_type -> cairn.v1.DeleteSegmentRangeRequest
+	21,  // 81: cairn.v1.NetworkService.CreateShareNetwork:input_type -> cairn.v1.CreateShareNetworkRequest
+	23,  // 82: cairn.v1.NetworkService.GetShareNetwork:input_type -> cairn.v1.GetShareNetworkRequest
+	25,  // 83: cairn.v1.NetworkService.ListShareNetworks:input_type -> cairn.v1.ListShareNetworksRequest
+	27,  // 84: cairn.v1.NetworkService.UpdateShareNetwork:input_type -> cairn.v1.UpdateShareNetworkRequest
+	29,  // 85: cairn.v1.NetworkService.DeleteShareNetwork:input_type -> cairn.v1.DeleteShareNetworkRequest
+	10,  // 86: cairn.v1.NetworkService.AddAddressRange:input_type -> cairn.v1.AddAddressRangeRequest
+	12,  // 87: cairn.v1.NetworkService.ListAddressRanges:input_type -> cairn.v1.ListAddressRangesRequest
+	14,  // 88: cairn.v1.NetworkService.RemoveAddressRange:input_type -> cairn.v1.RemoveAddressRangeRequest
+	16,  // 89: cairn.v1.NetworkService.AssignServiceAddress:input_type -> cairn.v1.AssignServiceAddressRequest
+	33,  // 90: cairn.v1.SecurityServiceService.CreateSecurityService:input_type -> cairn.v1.CreateSecurityServiceRequest
+	35,  // 91: cairn.v1.SecurityServiceService.GetSecurityService:input_type -> cairn.v1.GetSecurityServiceRequest
+	37,  // 92: cairn.v1.SecurityServiceService.ListSecurityServices:input_type -> cairn.v1.ListSecurityServicesRequest
+	39,  // 93: cairn.v1.SecurityServiceService.UpdateSecurityService:input_type -> cairn.v1.UpdateSecurityServiceRequest
+	41,  // 94: cairn.v1.SecurityServiceService.DeleteSecurityService:input_type -> cairn.v1.DeleteSecurityServiceRequest
+	46,  // 95: cairn.v1.ShareServerService.GetShareServer:input_type -> cairn.v1.GetShareServerRequest
+	48,  // 96: cairn.v1.ShareServerService.ListShareServers:input_type -> cairn.v1.ListShareServersRequest
+	50,  // 97: cairn.v1.ShareServerService.CreateFileServer:input_type -> cairn.v1.CreateFileServerRequest
+	52,  // 98: cairn.v1.ShareServerService.ManageShareServer:input_type -> cairn.v1.ManageShareServerRequest
+	54,  // 99: cairn.v1.ShareServerService.UnmanageShareServer:input_type -> cairn.v1.UnmanageShareServerRequest
+	56,  // 100: cairn.v1.ShareServerService.DeleteShareServer:input_type -> cairn.v1.DeleteShareServerRequest
+	58,  // 101: cairn.v1.ShareServerService.MoveShareServer:input_type -> cairn.v1.MoveShareServerRequest
+	61,  // 102: cairn.v1.ShareServerService.CutOverShareServer:input_type -> cairn.v1.CutOverShareServerRequest
+	63,  // 103: cairn.v1.ShareServerService.CancelShareServerMove:input_type -> cairn.v1.CancelShareServerMoveRequest
+	4,   // 104: cairn.v1.NetworkService.CreateSegmentRange:output_type -> cairn.v1.CreateSegmentRangeResponse
+	6,   // 105: cairn.v1.NetworkService.ListSegmentRanges:output_type -> cairn.v1.ListSegmentRangesResponse
+	8,   // 106: cairn.v1.NetworkService.DeleteSegmentRange:output_type -> cairn.v1.DeleteSegmentRangeResponse
+	22,  // 107: cairn.v1.NetworkService.CreateShareNetwork:output_type -> cairn.v1.CreateShareNetworkResponse
+	24,  // 108: cairn.v1.NetworkService.GetShareNetwork:output_type -> cairn.v1.GetShareNetworkResponse
+	26,  // 109: cairn.v1.NetworkService.ListShareNetworks:output_type -> cairn.v1.ListShareNetworksResponse
+	28,  // 110: cairn.v1.NetworkService.UpdateShareNetwork:output_type -> cairn.v1.UpdateShareNetworkResponse
+	30,  // 111: cairn.v1.NetworkService.DeleteShareNetwork:output_type -> cairn.v1.DeleteShareNetworkResponse
+	11,  // 112: cairn.v1.NetworkService.AddAddressRange:output_type -> cairn.v1.AddAddressRangeResponse
+	13,  // 113: cairn.v1.NetworkService.ListAddressRanges:output_type -> cairn.v1.ListAddressRangesResponse
+	15,  // 114: cairn.v1.NetworkService.RemoveAddressRange:output_type -> cairn.v1.RemoveAddressRangeResponse
+	17,  // 115: cairn.v1.NetworkService.AssignServiceAddress:output_type -> cairn.v1.AssignServiceAddressResponse
+	34,  // 116: cairn.v1.SecurityServiceService.CreateSecurityService:output_type -> cairn.v1.CreateSecurityServiceResponse
+	36,  // 117: cairn.v1.SecurityServiceService.GetSecurityService:output_type -> cairn.v1.GetSecurityServiceResponse
+	38,  // 118: cairn.v1.SecurityServiceService.ListSecurityServices:output_type -> cairn.v1.ListSecurityServicesResponse
+	40,  // 119: cairn.v1.SecurityServiceService.UpdateSecurityService:output_type -> cairn.v1.UpdateSecurityServiceResponse
+	42,  // 120: cairn.v1.SecurityServiceService.DeleteSecurityService:output_type -> cairn.v1.DeleteSecurityServiceResponse
+	47,  // 121: cairn.v1.ShareServerService.GetShareServer:output_type -> cairn.v1.GetShareServerResponse
+	49,  // 122: cairn.v1.ShareServerService.ListShareServers:output_type -> cairn.v1.ListShareServersResponse
+	51,  // 123: cairn.v1.ShareServerService.CreateFileServer:output_type -> cairn.v1.CreateFileServerResponse
+	53,  // 124: cairn.v1.ShareServerService.ManageShareServer:output_type -> cairn.v1.ManageShareServerResponse
+	55,  // 125: cairn.v1.ShareServerService.UnmanageShareServer:output_type -> cairn.v1.UnmanageShareServerResponse
+	57,  // 126: cairn.v1.ShareServerService.DeleteShareServer:output_type -> cairn.v1.DeleteShareServerResponse
+	59,  // 127: cairn.v1.ShareServerService.MoveShareServer:output_type -> cairn.v1.MoveShareServerResponse
+	62,  // 128: cairn.v1.ShareServerService.CutOverShareServer:output_type -> cairn.v1.CutOverShareServerResponse
+	64,  // 129: cairn.v1.ShareServerService.CancelShareServerMove:output_type -> cairn.v1.CancelShareServerMoveResponse
+	104, // [104:130] is the sub-list for method output_type
+	78,  // [78:104] is the sub-list for method input_type
+	78,  // [78:78] is the sub-list for extension type_name
+	78,  // [78:78] is the sub-list for extension extendee
+	0,   // [0:78] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_network_proto_init() }
@@ -5322,7 +5487,7 @@ func file_cairn_v1_network_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_network_proto_rawDesc), len(file_cairn_v1_network_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   70,
+			NumMessages:   72,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -850,6 +850,7 @@ var SecurityServiceService_ServiceDesc = grpc.ServiceDesc{
 const (
 	ShareServerService_GetShareServer_FullMethodName        = "/cairn.v1.ShareServerService/GetShareServer"
 	ShareServerService_ListShareServers_FullMethodName      = "/cairn.v1.ShareServerService/ListShareServers"
+	ShareServerService_CreateFileServer_FullMethodName      = "/cairn.v1.ShareServerService/CreateFileServer"
 	ShareServerService_ManageShareServer_FullMethodName     = "/cairn.v1.ShareServerService/ManageShareServer"
 	ShareServerService_UnmanageShareServer_FullMethodName   = "/cairn.v1.ShareServerService/UnmanageShareServer"
 	ShareServerService_DeleteShareServer_FullMethodName     = "/cairn.v1.ShareServerService/DeleteShareServer"
@@ -869,6 +870,9 @@ type ShareServerServiceClient interface {
 	GetShareServer(ctx context.Context, in *GetShareServerRequest, opts ...grpc.CallOption) (*GetShareServerResponse, error)
 	// ListShareServers returns share servers in order of project and name.
 	ListShareServers(ctx context.Context, in *ListShareServersRequest, opts ...grpc.CallOption) (*ListShareServersResponse, error)
+	// CreateFileServer gives a project a share server on the nodes' own network, on which its new SMB
+	// shares are served. It succeeds if the project has that server, and can then move shares to it.
+	CreateFileServer(ctx context.Context, in *CreateFileServerRequest, opts ...grpc.CallOption) (*CreateFileServerResponse, error)
 	// ManageShareServer creates a share server without shares, optionally with the host name and the
 	// addresses of a file server that it replaces. It is not deleted for being unused.
 	ManageShareServer(ctx context.Context, in *ManageShareServerRequest, opts ...grpc.CallOption) (*ManageShareServerResponse, error)
@@ -908,6 +912,16 @@ func (c *shareServerServiceClient) ListShareServers(ctx context.Context, in *Lis
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListShareServersResponse)
 	err := c.cc.Invoke(ctx, ShareServerService_ListShareServers_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *shareServerServiceClient) CreateFileServer(ctx context.Context, in *CreateFileServerRequest, opts ...grpc.CallOption) (*CreateFileServerResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(CreateFileServerResponse)
+	err := c.cc.Invoke(ctx, ShareServerService_CreateFileServer_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -985,6 +999,9 @@ type ShareServerServiceServer interface {
 	GetShareServer(context.Context, *GetShareServerRequest) (*GetShareServerResponse, error)
 	// ListShareServers returns share servers in order of project and name.
 	ListShareServers(context.Context, *ListShareServersRequest) (*ListShareServersResponse, error)
+	// CreateFileServer gives a project a share server on the nodes' own network, on which its new SMB
+	// shares are served. It succeeds if the project has that server, and can then move shares to it.
+	CreateFileServer(context.Context, *CreateFileServerRequest) (*CreateFileServerResponse, error)
 	// ManageShareServer creates a share server without shares, optionally with the host name and the
 	// addresses of a file server that it replaces. It is not deleted for being unused.
 	ManageShareServer(context.Context, *ManageShareServerRequest) (*ManageShareServerResponse, error)
@@ -1015,6 +1032,9 @@ func (UnimplementedShareServerServiceServer) GetShareServer(context.Context, *Ge
 }
 func (UnimplementedShareServerServiceServer) ListShareServers(context.Context, *ListShareServersRequest) (*ListShareServersResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListShareServers not implemented")
+}
+func (UnimplementedShareServerServiceServer) CreateFileServer(context.Context, *CreateFileServerRequest) (*CreateFileServerResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method CreateFileServer not implemented")
 }
 func (UnimplementedShareServerServiceServer) ManageShareServer(context.Context, *ManageShareServerRequest) (*ManageShareServerResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ManageShareServer not implemented")
@@ -1087,6 +1107,24 @@ func _ShareServerService_ListShareServers_Handler(srv interface{}, ctx context.C
 	}
 	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
 		return srv.(ShareServerServiceServer).ListShareServers(ctx, req.(*ListShareServersRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ShareServerService_CreateFileServer_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(CreateFileServerRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ShareServerServiceServer).CreateFileServer(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ShareServerService_CreateFileServer_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ShareServerServiceServer).CreateFileServer(ctx, req.(*CreateFileServerRequest))
 	}
 	return interceptor(ctx, in, info, handler)
 }
@@ -1213,6 +1251,10 @@ var ShareServerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListShareServers",
 			Handler:    _ShareServerService_ListShareServers_Handler,
+		},
+		{
+			MethodName: "CreateFileServer",
+			Handler:    _ShareServerService_CreateFileServer_Handler,
 		},
 		{
 			MethodName: "ManageShareServer",

@@ -1082,7 +1082,8 @@ type CreateShareRequest struct {
 	// Used instead of the default protocol if a pool serves it. Clones ignore it.
 	PreferredProtocol string `protobuf:"bytes,21,opt,name=preferred_protocol,json=preferredProtocol,proto3" json:"preferred_protocol,omitempty"`
 	// ID or name of the share network in which an NFS or SMB share is served. If empty, a clone uses
-	// the network of its source, and any other share the nodes' addresses.
+	// the network of its source, and any other share the nodes' addresses. An SMB share uses its
+	// project's file server instead of those, if there is one.
 	Network string `protobuf:"bytes,23,opt,name=network,proto3" json:"network,omitempty"`
 	// Give the share a UUIDv4, for clients that reject a UUIDv7.
 	RandomId bool `protobuf:"varint,24,opt,name=random_id,json=randomId,proto3" json:"random_id,omitempty"`
