@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"strings"
 )
 
 // SMBOptions are the options of an SMB share. They are stored in its metadata.
@@ -28,12 +27,16 @@ const (
 
 const maxRecycleDays = 3650
 
-// ParseSMBOptions parses the keys with SMBPrefix. It returns ErrInvalid for an unknown key or an
-// invalid value, and ErrNotSupported for another protocol. Earlier releases accepted any key, so the
-// result has the valid options even if there is an error.
+// IsSMBOption reports whether a metadata key is an option. Other keys with SMBPrefix are the user's.
+func IsSMBOption(key string) bool {
+	return key == KeyTimeMachine || key == KeyLargeForks || key == KeyRecycleDays
+}
+
+// ParseSMBOptions returns ErrInvalid for an invalid value, and ErrNotSupported for another protocol.
+// Earlier releases accepted any value, so the result has the valid options even if there is an error.
 func ParseSMBOptions(protocol Protocol, metadata map[string]string) (options SMBOptions, err error) {
 	for _, key := range slices.Sorted(maps.Keys(metadata)) {
-		if !strings.HasPrefix(key, SMBPrefix) {
+		if !IsSMBOption(key) {
 			continue
 		}
 		if protocol != ProtocolSMB {
@@ -49,7 +52,6 @@ func ParseSMBOptions(protocol Protocol, metadata map[string]string) (options SMB
 func (o *SMBOptions) set(key, value string) error {
 	flag := &o.HasTimeMachine
 	switch key {
-	case KeyTimeMachine:
 	case KeyLargeForks:
 		flag = &o.HasLargeForks
 	case KeyRecycleDays:
@@ -59,9 +61,6 @@ func (o *SMBOptions) set(key, value string) error {
 		}
 		o.RecycleDays = int(days)
 		return nil
-	default:
-		return fmt.Errorf("metadata %.60q: is unknown; the keys that begin with %s are %s, %s and %s: %w",
-			key, SMBPrefix, KeyTimeMachine, KeyLargeForks, KeyRecycleDays, ErrInvalid)
 	}
 	if value != "true" && value != "false" {
 		return fmt.Errorf("metadata %s: is %.60q, want true or false: %w", key, value, ErrInvalid)

@@ -15,7 +15,7 @@ func TestParseSMBOptions(t *testing.T) {
 		want     cairn.SMBOptions
 		err      error
 	}{
-		"other keys": {protocol: cairn.ProtocolNFS, metadata: pairs{"owner": "ann"}},
+		"other keys": {protocol: cairn.ProtocolNFS, metadata: pairs{"owner": "ann", "smb:owner": "ann"}},
 		"all": {
 			protocol: cairn.ProtocolSMB, metadata: pairs{"smb:time_machine": "true", "smb:large_forks": "true", "smb:recycle_days": "30"},
 			want: cairn.SMBOptions{HasTimeMachine: true, HasLargeForks: true, RecycleDays: 30},
@@ -25,8 +25,8 @@ func TestParseSMBOptions(t *testing.T) {
 		"not a boolean":    {protocol: cairn.ProtocolSMB, metadata: pairs{"smb:large_forks": "yes"}, err: cairn.ErrInvalid},
 		"negative days":    {protocol: cairn.ProtocolSMB, metadata: pairs{"smb:recycle_days": "-1"}, err: cairn.ErrInvalid},
 		"too many days":    {protocol: cairn.ProtocolSMB, metadata: pairs{"smb:recycle_days": "3651"}, err: cairn.ErrInvalid},
-		"an unknown key hides no option": {
-			protocol: cairn.ProtocolSMB, metadata: pairs{"smb:a": "b", "smb:recycle_days": "7"}, want: cairn.SMBOptions{RecycleDays: 7}, err: cairn.ErrInvalid,
+		"an invalid value hides no option": {
+			protocol: cairn.ProtocolSMB, metadata: pairs{"smb:large_forks": "b", "smb:recycle_days": "7"}, want: cairn.SMBOptions{RecycleDays: 7}, err: cairn.ErrInvalid,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -77,7 +77,9 @@ func TestSMBOptionsAndOpenFiles(t *testing.T) {
 		c.mustRun(nil, "share", "create", "team", "--size", "300MiB", "--type", cairn.MirroredShareType, "--proto", "smb")
 		s := c.admitAnn("team", "")
 		s.checkOpenFiles()
-		c.runCLI("share", "set", "team", "smb:recycle=7").expectFailure(c.t, exitUsage, cairn.KeyRecycleDays)
+		if typo := c.runCLI("share", "set", "team", "smb:recycle=7"); !strings.Contains(typo.stderr, cairn.KeyRecycleDays) {
+			c.t.Errorf("no warning about an unknown option: %q", typo.stderr)
+		}
 
 		small, large := filepath.Join(c.t.TempDir(), "small"), filepath.Join(c.t.TempDir(), "large")
 		fork := strings.Repeat("fork", 1<<16)

@@ -1,6 +1,13 @@
 package server
 
-import "github.com/cairn-storage/cairn"
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/cairn-storage/cairn"
+)
 
 // smbOptionNotes returns what the user should know about a change of a share's SMB options.
 func smbOptionNotes(share *cairn.Share, metadata map[string]string) (notes []string) {
@@ -15,6 +22,11 @@ func smbOptionNotes(share *cairn.Share, metadata map[string]string) (notes []str
 	}
 	if next.RecycleDays == 0 && old.RecycleDays > 0 {
 		notes = append(notes, "the files in its recycle bin no longer expire")
+	}
+	for _, key := range slices.Sorted(maps.Keys(metadata)) {
+		if strings.HasPrefix(key, cairn.SMBPrefix) && !cairn.IsSMBOption(key) && metadata[key] != share.Metadata[key] {
+			notes = append(notes, fmt.Sprintf("metadata %.60q has no effect; the options are %s, %s and %s", key, cairn.KeyTimeMachine, cairn.KeyLargeForks, cairn.KeyRecycleDays))
+		}
 	}
 	return notes
 }
