@@ -51,6 +51,10 @@ func CheckLogin(user string) error {
 	return nil
 }
 
+// IsChosenLogin reports whether the secret of a login contains a password that someone has chosen.
+// That password is sealed in the salt, which otherwise has 16 bytes.
+func (s Secret) IsChosenLogin() bool { return len(s.Salt) > 16 }
+
 // LoginPassword derives the 160-bit password of a login from the cluster key and the salt of the
 // login's secret. Every node can therefore configure its server with the password, although the
 // password is never stored.

@@ -85,7 +85,7 @@ func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.Acces
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasLoginOfOtherProject(own) {
 		// Revoke the old rules, because the login gets a new password.
 		tx.denyLoginOnTransferredShares(project, row.Who)
-		if user := tx.accountForNewLogin(project, row.Who); user != nil {
+		if user := tx.accountForNewLogin(project, row.Who); user != nil && !row.Secret.IsChosenLogin() {
 			tx.joinRule(row, project, user, user.Account.NTHash)
 		}
 	}

@@ -89,6 +89,11 @@ func TestOneAccountOverSMB(t *testing.T) {
 	}
 	s.mustSucceed(s.clientFor(&cairnv1.NewPassword{Who: "team+ann", Password: first}).Write(t.Context(), docs, "plan", nil))
 
+	// A script of an earlier release chooses the password of a login, although a user has its name.
+	o.run("user add bob --project team --role reader --password-file", o.file(first))
+	o.run("access allow docs user bob rw --project team --password-file", o.file(second))
+	o.awaitLogin(docs, "team+bob", second, true)
+
 	// A right guess and a wrong one get the same answer.
 	for _, line := range []string{"access allow media user ann rw", "access allow docs user ann rw", "access reset-password docs ann"} {
 		for _, guess := range []string{first, second} {

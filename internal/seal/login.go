@@ -6,9 +6,6 @@ import (
 	"github.com/cairn-storage/cairn"
 )
 
-// generatedSaltSize is the length of the salt of a generated password. Seal returns more bytes.
-const generatedSaltSize = 16
-
 // NewLoginSecret returns the secret of a password that a user chose for a protocol with logins.
 // Every node must give that password to its SMB server, so the salt is the encrypted password.
 func (k Key) NewLoginSecret(user, password string) (cairn.Secret, error) {
@@ -18,7 +15,7 @@ func (k Key) NewLoginSecret(user, password string) (cairn.Secret, error) {
 
 // OpenLoginSecret returns the password of a login, whether it was generated or chosen.
 func (k Key) OpenLoginSecret(user string, secret cairn.Secret) (string, error) {
-	if len(secret.Salt) <= generatedSaltSize {
+	if !secret.IsChosenLogin() {
 		return cairn.LoginPassword(k, secret.Salt), nil
 	}
 	password, err := k.Open(LoginPassword, user, secret.Salt)

@@ -50,13 +50,14 @@ func (s *Server) addNTHash(v *fsm.View, cmd fsm.Command, password string) (err e
 	return err
 }
 
-// accountOfRule returns the user whose password a new or existing rule gets, or nil.
-func accountOfRule(v *fsm.View, rule *cairn.AccessRule) *cairn.User {
-	share := v.Share(rule.Share)
-	if rule.Kind != cairn.AccessUser || !share.Protocol.Traits().Logins {
-		return nil
+// joinedAccountOf returns the user to whom the login of a new or existing rule is joined, or "".
+func joinedAccountOf(v *fsm.View, rule *cairn.AccessRule) string {
+	if share := v.Share(rule.Share); rule.Kind == cairn.AccessUser && share.Protocol.Traits().Logins {
+		for other := range v.RulesOfLogin(share.Project, rule.Who) {
+			return other.Account
+		}
 	}
-	return v.AccountOfLogin(share.Project, rule.Who)
+	return ""
 }
 
 // separateRuleNotes names the shares whose rules for a user's name do not depend on the user. An

@@ -67,8 +67,8 @@ const (
 // setChosenPassword replaces a rule's generated secret. Its errors never quote the password.
 func (s *Server) setChosenPassword(v *fsm.View, rule *cairn.AccessRule, password string) (err error) {
 	// Check this before any comparison, or a member could test guesses.
-	if user := accountOfRule(v, rule); user != nil {
-		return fsm.JoinedLoginError(rule.Who, user.Name)
+	if user := joinedAccountOf(v, rule); user != "" {
+		return fsm.JoinedLoginError(rule.Who, user)
 	}
 	switch length := utf8.RuneCountInString(password); {
 	case rule.Kind != cairn.AccessUser:
