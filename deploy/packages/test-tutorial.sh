@@ -19,9 +19,10 @@ cp "$work/password" "$work/store3/root"
 step "what the tutorial promises"
 on store3 <<'END'
 cairn cluster admin
+cairn volume create db --size 1GiB --type mirrored --project team
 head -c 4096 /dev/urandom >data
 cat >lib.sh <<'LIB'
-smb() { smbclient //192.168.10.100/team~docs -U "team+ann%$(cat password)" "$@"; }
+smb() { smbclient //192.168.10.100/docs -U "ann%$(cat password)" "$@"; }
 is_mirrored() { [[ $(cairn replica list "$1" --project team | grep -cw in_sync) == 2 ]]; }
 is_on_store1() { cairn replica list "$1" --project team | grep -w active | grep -w store1; }
 LIB
