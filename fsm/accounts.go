@@ -30,7 +30,8 @@ type UpdateAccount struct {
 	// NTHash is the sealed NT hash of Password. It may be empty if no SMB login needs it.
 	NTHash string `since:"11"`
 	// JoinProjects are the projects in which the SMB login with the user's name gets the password.
-	JoinProjects []cairn.ProjectID `since:"11"`
+	// Spaces separate them, because a slice would keep programs from comparing this type.
+	JoinProjects string `since:"11"`
 }
 
 // RevokeSession records that a session has ended early, and removes the expired records.
@@ -107,7 +108,7 @@ func (c *UpdateAccount) apply(tx *Tx) (string, error) {
 		account.Generation, event = tx.index, "user.updated/disabled"
 	case account.Password != old.Account.Password:
 		account.Generation, event = tx.index, "user.updated/password"
-	case row == *old && len(c.JoinProjects) == 0:
+	case row == *old && c.JoinProjects == "":
 		return c.User, nil
 	}
 	putRow(tx, tx.users, &row)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"iter"
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -150,7 +151,8 @@ func (c *UpdateAccount) updateLogins(tx *Tx) error {
 		}
 	}
 	tx.applyAccountState(c.User)
-	for _, project := range c.JoinProjects {
+	for name := range strings.FieldsSeq(c.JoinProjects) {
+		project := cairn.ProjectID(name)
 		rules := slices.Collect(tx.RulesOfLogin(project, user.DisplayName()))
 		if len(rules) == 0 {
 			rules = slices.Collect(tx.RulesOfLogin(project, user.Name))

@@ -117,7 +117,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"set-password": func(_ *story, a *args) Command {
 		c := &UpdateAccount{User: a.positionalArg(0), Password: new(a.positionalArg(1)), NTHash: a.takeValue("nt", "")}
 		if project := a.takeValue("join", ""); project != "" {
-			c.JoinProjects = []cairn.ProjectID{cairn.ProjectID(project)}
+			c.JoinProjects = project
 		}
 		return c
 	},

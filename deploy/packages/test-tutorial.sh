@@ -10,6 +10,8 @@ log_in() {
 plan docs/tutorial.md 22
 step "three machines and a mail server for the $commands commands of the tutorial"
 office
+# A file server changes the settings of its network namespace, as on a real machine.
+export SYSTEMD_NSPAWN_API_VFS_WRITABLE=network
 stores '' 3
 
 step "the tutorial"
@@ -85,3 +87,4 @@ for n in 1 2 3; do
   on "new-store$n" <<<'systemctl stop cairn'
   power_off "new-store$n" # Another part may need its address.
 done
+unset SYSTEMD_NSPAWN_API_VFS_WRITABLE

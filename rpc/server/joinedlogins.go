@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -14,20 +15,19 @@ import (
 // maxJoinProjects limits the projects of one request.
 const maxJoinProjects = 64
 
-func parseJoinProjects(req *pb.UpdateAccountRequest) (projects []cairn.ProjectID, _ error) {
+func parseJoinProjects(req *pb.UpdateAccountRequest) (string, error) {
 	switch n := len(req.GetJoinProjects()); {
 	case n > maxJoinProjects:
-		return nil, fmt.Errorf("user %s: %d projects to join, at most %d are allowed: %w", req.GetUser(), n, maxJoinProjects, cairn.ErrInvalid)
+		return "", fmt.Errorf("user %s: %d projects to join, at most %d are allowed: %w", req.GetUser(), n, maxJoinProjects, cairn.ErrInvalid)
 	case n > 0 && req.GetPassword() == "":
-		return nil, fmt.Errorf("user %s: joining a login needs a new password: %w", req.GetUser(), cairn.ErrInvalid)
+		return "", fmt.Errorf("user %s: joining a login needs a new password: %w", req.GetUser(), cairn.ErrInvalid)
 	}
 	for _, project := range req.GetJoinProjects() {
 		if err := cairn.CheckName("project", project); err != nil {
-			return nil, err
+			return "", err
 		}
-		projects = append(projects, cairn.ProjectID(project))
 	}
-	return projects, nil
+	return strings.Join(req.GetJoinProjects(), " "), nil
 }
 
 // addNTHash adds the NT hash of a new password to a command, if an SMB login may need it. It cannot
@@ -43,7 +43,7 @@ func (s *Server) addNTHash(v *fsm.View, cmd fsm.Command, password string) (err e
 			c.Account.NTHash, err = key.SealNTHash(password)
 		}
 	case *fsm.UpdateAccount:
-		if len(c.JoinProjects) > 0 || v.NeedsNTHash(v.User(c.User)) {
+		if c.JoinProjects != "" || v.NeedsNTHash(v.User(c.User)) {
 			c.NTHash, err = key.SealNTHash(password)
 		}
 	}

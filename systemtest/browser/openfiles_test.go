@@ -28,7 +28,9 @@ func TestOpenFilesInBrowser(t *testing.T) {
 	s.enableSMB(s.cluster.Servers()[1])
 	member := s.logIn("web", false)
 	s.runCLI("share", "create", "docs", "--size", "64MiB", "--proto", "smb", "--project", "web")
-	var allowed struct{ Password struct{ Who, Password string } }
+	var allowed struct {
+		Password struct{ Who, Password string }
+	}
 	s.mustSucceed(json.Unmarshal([]byte(s.runCLI("access", "allow", "docs", "user", "ann", "rw", "--project", "web", "-o", "json")), &allowed))
 	docs := s.getShare("web", "docs")
 	_, share, err := samba.Connect(t.Context(), docs.GetLocations()[0].GetUrl(), allowed.Password.Who, allowed.Password.Password, netip.Addr{})
