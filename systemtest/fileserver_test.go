@@ -21,7 +21,8 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// fileServer is a server in the tutorial's cluster: three nodes with one interface, and no edited configuration.
+// fileServer is a server in the tutorial's cluster: three nodes with one interface, and no
+// edited configuration.
 type fileServer struct {
 	*tenant
 	address string // of the server files

@@ -56,6 +56,7 @@ cat "$output"
 step "all three machines are destroyed"
 on store3 <<'END'
 for name in docs volume/db; do cairn backup create $name --to offsite --project team; done # as in the next night
+cairn cluster backup-schedule 1h --to offsite # The last saved state lacks the volume.
 cairn export --project team >before.yaml
 END
 power_off store2

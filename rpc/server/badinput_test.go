@@ -208,7 +208,7 @@ func badRequests(csr []byte) map[string]badRequest {
 		"CIDR with host bits":                 {allowAccessCall(full, "ip", "10.0.0.7/8", "rw"), cairn.ErrInvalid, "10.0.0.0/8"},
 		"client of 10 kB":                     {allowAccessCall(full, "ip", long, "rw"), cairn.ErrInvalid, "xxx…"},
 		"client with newline":                 {allowAccessCall(full, "ip", "10.0.0.1\n", "rw"), cairn.ErrInvalid, "CIDR"},
-		"access kind":                         {allowAccessCall(full, "host", "a", "rw"), cairn.ErrInvalid, "ip, user, domain or cert"},
+		"access kind":                         {allowAccessCall(full, "host", "a", "rw"), cairn.ErrInvalid, "ip, user, group, domain or cert"},
 		"access level":                        {allowAccessCall(full, "ip", "10.0.0.1", "rwx"), cairn.ErrInvalid, "rw or ro"},
 		"access for a user name with a slash": {allowAccessCall(full, "user", "a/b", "rw"), cairn.ErrInvalid, "not allowed"},
 		"access rw to a snapshot":             {allowAccessCall(snap, "ip", "10.0.0.1", "rw"), cairn.ErrInvalid, "only be read"},
