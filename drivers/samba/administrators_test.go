@@ -175,6 +175,8 @@ func TestHomeFolders(t *testing.T) {
 	s.expect(denied, "alice", "smbclient", "-c", "rename alice other")
 	s.expect(denied, "bob", "smbclient", "-c", "get alice/tax/2026 -")
 	s.expect(denied, "bob", "smbclient", "-c", "rename alice other")
+	s.expect("", "alice", "smbclient", "-c", "put /etc/hostname open; rename open alice/moved")
+	s.expect(denied, "bob", "smbclient", "-c", "get alice/moved -")
 	if out := s.runAs("bob", "smbclient", "-c", "ls"); strings.Contains(out, "alice") || !strings.Contains(out, "bob") {
 		t.Errorf("bob must see only his folder:\n%s", out)
 	}
@@ -183,8 +185,11 @@ func TestHomeFolders(t *testing.T) {
 	}
 
 	s.expect("", "bob", "smbclient", "-c", "mkdir Carl")
-	s.setRules(alice, bob, officeRule("carl", cairn.AccessHome))
+	s.setRules(alice, bob, officeRule("carl", cairn.AccessHome), officeRule("boss", cairn.AccessAdmin))
 	s.waitForWarning(&warning, "open to everyone: 1, such as carl")
+	for _, user := range []string{"alice", "boss"} {
+		s.expect("", user, "smbclient", "-c", "get alice/moved -; get alice/tax/2026 -")
+	}
 }
 
 func TestFoldersOfUnixGroupsAreReported(t *testing.T) {

@@ -93,8 +93,8 @@ func createHome(top *tree.Dir, name string, uid uint32, cluster string) (err err
 	if err := setAttribute(dir.FD(), windowsACL, acl); err != nil {
 		return err
 	}
-	// It gets the mode of a folder that Samba creates.
-	if err := cmp.Or(unix.Fchown(dir.FD(), int(uid), loginGID), unix.Fchmod(dir.FD(), 0o777), unix.Fsync(dir.FD())); err != nil {
+	// The mode stays private. Samba checks only the list of a file, which a move does not change.
+	if err := cmp.Or(unix.Fchown(dir.FD(), int(uid), loginGID), unix.Fsync(dir.FD())); err != nil {
 		return err
 	}
 	return unix.Renameat(top.FD(), draft, top.FD(), name)
