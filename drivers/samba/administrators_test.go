@@ -190,6 +190,10 @@ func TestHomeFolders(t *testing.T) {
 	for _, user := range []string{"alice", "boss"} {
 		s.expect("", user, "smbclient", "-c", "get alice/moved -; get alice/tax/2026 -")
 	}
+
+	s.expect("", "alice", "smbclient", "-c", "mkdir alice/closed; rename alice/closed fred")
+	s.setRules(alice, officeRule("fred", cairn.AccessHome))
+	s.waitForWarning(&warning, "1, such as fred")
 }
 
 func TestFoldersOfUnixGroupsAreReported(t *testing.T) {

@@ -144,7 +144,7 @@ func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec
 		case rootErr != nil:
 			err = rootErr
 		case len(openHomes) > 0:
-			err = fmt.Errorf("home folders existed already, and are open to everyone: %d, such as %s; an administrator must close or rename them", len(openHomes), openHomes[0])
+			err = fmt.Errorf("home folders existed already, and belong to another user or are open to everyone: %d, such as %s; an administrator must rename them", len(openHomes), openHomes[0])
 		case result.closed > 0:
 			err = fmt.Errorf("files or folders of a Unix group stay closed to the share's users: %d, such as %s; only an administrator of the share can open them", result.closed, result.firstClosed)
 		case result.exposed > 0:

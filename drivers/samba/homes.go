@@ -15,7 +15,7 @@ import (
 )
 
 // prepareRoot readies the root of a share with administrators or home folders. It returns the home
-// folders that existed before, and that are open to everyone.
+// folders that existed before, and that belong to another user or are open to everyone.
 func prepareRoot(root, cluster string, access accessList) (open []string, err error) {
 	if !access.isAdministered {
 		return nil, nil
@@ -44,7 +44,7 @@ func prepareRoot(root, cluster string, access accessList) (open []string, err er
 		case entry == nil:
 			err = createHome(top, user, owner.uid(), cluster)
 		case entry.IsDir():
-			isOpen, err = isOpenFolder(top, entry.Name())
+			isOpen, err = isOpenOrForeign(top, entry.Name(), owner.uid())
 		default:
 			err = errors.New("a file has that name; rename it")
 		}
@@ -58,7 +58,10 @@ func prepareRoot(root, cluster string, access accessList) (open []string, err er
 	return open, firstErr
 }
 
-func isOpenFolder(parent *tree.Dir, name string) (bool, error) {
+func isOpenOrForeign(parent *tree.Dir, name string, uid uint32) (bool, error) {
+	if st, err := parent.Lstat(name); err != nil || st.Uid > loginGID && st.Uid != uid {
+		return err == nil, err
+	}
 	dir, err := tree.Open(parent.FD(), name)
 	if err != nil {
 		return false, err
