@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/drivers/samba"
+	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // dailyShare is an SMB share that the user ann may write to.
@@ -77,8 +78,11 @@ func TestSMBOptionsAndOpenFiles(t *testing.T) {
 		c.mustRun(nil, "share", "create", "team", "--size", "300MiB", "--type", cairn.MirroredShareType, "--proto", "smb")
 		s := c.admitAnn("team", "")
 		s.checkOpenFiles()
-		if typo := c.runCLI("share", "set", "team", "smb:recycle=7"); !strings.Contains(typo.stderr, cairn.KeyRecycleDays) {
-			c.t.Errorf("no warning about an unknown option: %q", typo.stderr)
+		api, err := c.API()
+		c.mustSucceed(err)
+		typo, err := api.Shares().UpdateShare(c.ctx, &cairnv1.UpdateShareRequest{Share: "team", SetMetadata: map[string]string{"smb:recycle": "7"}})
+		if !strings.Contains(strings.Join(typo.GetNotes(), " "), cairn.KeyRecycleDays) {
+			c.t.Errorf("no warning about an unknown option: %q, %v", typo.GetNotes(), err)
 		}
 
 		small, large := filepath.Join(c.t.TempDir(), "small"), filepath.Join(c.t.TempDir(), "large")
