@@ -200,10 +200,22 @@ func (c *tenant) getServer(from ...*local.Server) *cairnv1.ShareServer {
 	return response.GetServer()
 }
 
+func isOwnDescendant(pid string) bool {
+	for pid != "" && pid != fmt.Sprint(os.Getpid()) {
+		status, _ := os.ReadFile("/proc/" + pid + "/status") // The process may have exited.
+		_, rest, _ := strings.Cut(string(status), "PPid:\t")
+		pid, _, _ = strings.Cut(rest, "\n")
+	}
+	return pid != ""
+}
+
 // findProcess returns the directory in /proc of the share server's only first process.
 func (c *tenant) findProcess() string {
 	c.t.Helper()
 	dirs := findShareServerProcesses(c.t, c.getServer().GetName())
+	if len(dirs) > 1 { // Parallel tests have servers of the same name.
+		dirs = slices.DeleteFunc(dirs, func(dir string) bool { return !isOwnDescendant(filepath.Base(dir)) })
+	}
 	if len(dirs) != 1 {
 		c.t.Fatalf("%s: the share server runs as %v; want one process", c.name, dirs)
 	}
