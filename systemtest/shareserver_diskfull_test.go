@@ -27,6 +27,7 @@ func TestShareServerOnFullDisk(t *testing.T) {
 		for _, node := range n.Servers() {
 			dir := filepath.Join(node.DataDir(), "share-servers")
 			dirs = append(dirs, dir)
+			c.mustSucceed(os.MkdirAll(dir, 0o700))
 			// A full ext4 keeps a few blocks, which suffice for a server's small files.
 			c.mustSucceed(syscall.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"))
 			t.Cleanup(func() { c.mustSucceed(syscall.Unmount(dir, syscall.MNT_DETACH)) })
