@@ -23,7 +23,7 @@ func (d *Disks) mountPool(ctx context.Context, s *local.Server) error {
 	mount := disk.MountLasting
 	if d.hasMirrors {
 		mount = func(below, at string) (*disk.Disk, error) {
-			return disk.MountSelective(below, at, func(path string) bool { return isMirrorFile(below, path) })
+			return disk.MountSelective(below, at, func(path string) bool { return IsMirrorFile(below, path) })
 		}
 	}
 	err := errors.Join(os.MkdirAll(at, 0o700), d.mountTmpfs(below, poolBytes))

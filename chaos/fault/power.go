@@ -72,10 +72,10 @@ func cutAllPower(ctx context.Context, w *World, _ *local.Server, random *rand.Ra
 	return func(context.Context) error { return ensureAllRunning(servers) }, errors.Join(errs...)
 }
 
-// isMirrorFile reports whether a path in a pool belongs to a synchronous volume's replica, log or
+// IsMirrorFile reports whether a path in a pool belongs to a synchronous volume's replica, log or
 // metadata, and is synced by itself. The driver makes the files that it prepares in other
 // directories durable with syncfs, which a FUSE disk does not see.
-func isMirrorFile(pool, path string) bool {
+func IsMirrorFile(pool, path string) bool {
 	object, inside, _ := strings.Cut(path, "/")
 	if dir, _, _ := strings.Cut(inside, "/"); dir == "work" || dir == "snapshots" {
 		return false

@@ -2,10 +2,13 @@ package volumefs_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"os"
 	"testing"
 	"time"
+
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // isDurable reports whether a disk would still have the text after a power failure.
@@ -54,4 +57,31 @@ func TestNativeDeferredChangesBecomeDurable(t *testing.T) {
 	expectAfterPowerFailure("/last", "deferred")
 	f.must(os.Rename(root+"/last", root+"/renamed"))
 	expectAfterPowerFailure("/renamed", "deferred")
+}
+
+// TestNativeUnmountWaitsForDeferredChanges stalls the disk for longer than an unmount alone would
+// wait, so that the periodic sync cannot save the file either.
+func TestNativeUnmountWaitsForDeferredChanges(t *testing.T) {
+	for name, unmount := range map[string]func(*fixture, drivers.ExportID) error{
+		"unexport": func(f *fixture, id drivers.ExportID) error { return f.Unexport(f.Context(), id) },
+		"shutdown": func(f *fixture, _ drivers.ExportID) error { return f.mounter.Close(func() error { return nil }) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			f, d := newFixture(t), newDisk(nil)
+			spec := newSpec(d)
+			spec.DefersSyncs = true
+			file, err := os.Create(f.export(spec) + "/file")
+			f.must(err)
+			f.must(file.Sync())
+			stall, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			f.must(d.use(func() { d.beforeWrite = func(int64) { <-stall.Done() } }))
+			_, err = file.WriteString("deferred")
+			f.must(errors.Join(err, file.Close(), unmount(f, spec.ID)))
+
+			next := newFixture(t)
+			next.expectFile(next.export(newSpec(d.afterPowerFailure()))+"/file", "deferred")
+		})
+	}
 }
