@@ -29,7 +29,8 @@ func (e *Exporter) updateRecycling(ctx context.Context, name string, spec driver
 	e.mu.Lock() // Unexport either sees the job, or has already withdrawn the export.
 	current, wanted := e.desiredSettings(name)
 	if wanted = wanted && !current.readOnly && spec.SMB.RecycleDays > 0; wanted {
-		r := &recycler{settings: current, retention: time.Duration(spec.SMB.RecycleDays) * 24 * time.Hour, used: e.config.Used}
+		retention := time.Duration(spec.SMB.RecycleDays) * 24 * time.Hour
+		r := &recycler{settings: current, id: spec.ID, size: spec.Size, retention: retention, used: e.config.Used}
 		e.recycling.start(spec.ID, func(ctx context.Context) { e.recycleUntilDone(ctx, name, r) })
 	}
 	e.mu.Unlock()
@@ -60,6 +61,8 @@ func (e *Exporter) recycleUntilDone(ctx context.Context, name string, r *recycle
 // recycler purges the recycle bin of one export.
 type recycler struct {
 	settings
+	id        drivers.ExportID
+	size      int64
 	retention time.Duration
 	used      func(drivers.ExportID) int64 // see Config.Used
 
@@ -72,20 +75,21 @@ type recycler struct {
 // excessBytes returns how much must be purged to get the share down to maxUsedPercent.
 func (r *recycler) excessBytes() (int64, error) {
 	var used int64
-	size := r.quota.size
-	if size == 0 {
-		var stat unix.Statfs_t
-		if err := unix.Statfs(r.root, &stat); err != nil {
-			return 0, fmt.Errorf("free space: %w", err)
-		}
-		size, used = int64(stat.Blocks)*stat.Bsize, int64(stat.Blocks-stat.Bavail)*stat.Bsize
-	} else if r.used != nil {
-		used = r.used(r.quota.id)
+	if r.used != nil {
+		used = r.used(r.id)
 	}
 	if used != r.lastUsed {
 		r.lastUsed, r.freed = used, 0
 	}
-	return used - r.freed - size/100*maxUsedPercent, nil
+	// The file system is more recent, but also looks full if the share's pools lack space.
+	if excess := used - r.size/100*maxUsedPercent; excess <= 0 || r.quota.size > 0 {
+		return excess - r.freed, nil
+	}
+	var stat unix.Statfs_t
+	if err := unix.Statfs(r.root, &stat); err != nil {
+		return 0, fmt.Errorf("free space: %w", err)
+	}
+	return (int64(stat.Blocks-stat.Bavail) - int64(stat.Blocks)*maxUsedPercent/100) * stat.Bsize, nil
 }
 
 // purge deletes the expired files, and then the oldest ones while the share is too full.

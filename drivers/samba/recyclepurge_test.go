@@ -6,6 +6,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/cairn-storage/cairn/drivers"
 )
 
@@ -17,12 +19,16 @@ func TestPurgeRecycleBin(t *testing.T) {
 	for name, test := range map[string]struct {
 		age        time.Duration
 		used, left int64
+		diskSize   string // of a file system that enforces the share's size
 	}{
 		"recent":           {age: 6 * day, used: 90 * fileSize, left: 4},
 		"expired":          {age: 8 * day},
 		"almost full":      {used: 91*fileSize + fileSize/2, left: 2},
 		"full":             {used: 100 * fileSize},
 		"full and expired": {age: 8 * day, used: 91 * fileSize},
+		"full file system": {diskSize: "5m", used: 100 * fileSize, left: 3},
+		"outdated usage":   {diskSize: "100m", used: 100 * fileSize, left: 4},
+		"full pool":        {diskSize: "5m", used: 5 * fileSize, left: 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			check := func(err error) {
@@ -31,8 +37,13 @@ func TestPurgeRecycleBin(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			r := &recycler{retention: 7 * day, used: func(drivers.ExportID) int64 { return test.used }}
-			r.root, r.quota.size = t.TempDir(), 100*fileSize
+			r := &recycler{size: 100 * fileSize, retention: 7 * day, used: func(drivers.ExportID) int64 { return test.used }}
+			r.root, r.quota.size = t.TempDir(), r.size
+			if test.diskSize != "" {
+				check(unix.Mount("tmpfs", r.root, "tmpfs", 0, "size="+test.diskSize))
+				defer func() { check(unix.Unmount(r.root, 0)) }()
+				r.quota.size = 0
+			}
 			check(prepareRecycleBin(r.root, accessList{writers: []Account{{Name: "ann"}}}))
 			dir, live := filepath.Join(r.root, binName, "ann", "plans"), filepath.Join(r.root, "live")
 			check(os.Mkdir(dir, 0o700))
