@@ -180,6 +180,20 @@ func TestVolumeBackupAndRestore(t *testing.T) {
 	}
 }
 
+func TestLongPathIsNamed(t *testing.T) {
+	r, dir := newRepository(t), t.TempDir()
+	root, err := os.OpenRoot(dir)
+	must(t, err)
+	must(t, errors.Join(root.MkdirAll("plans/"+strings.Repeat(strings.Repeat("d", 200)+"/", 21), 0o700), root.Close()))
+	_, err = r.SaveFiles(t.Context(), newTestBackupMetadata(21), dir)
+	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), `"plans/ddd`) || len(err.Error()) > 500 {
+		t.Errorf("with a long path: %v", err)
+	}
+	if all, err := r.List(t.Context()); err != nil || len(all) > 0 {
+		t.Errorf("List() = %v, %v; want no backups", all, err)
+	}
+}
+
 // Restic would skip an unreadable file and save the rest. Such a backup must never be listed, and
 // restic must be stopped before it has read everything.
 func TestUnreadableFileAbortsBackup(t *testing.T) {

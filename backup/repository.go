@@ -15,6 +15,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -244,9 +245,11 @@ func (r *Repository) readSummary(cmd resticCmd, run func(resticCmd) error) (resu
 func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Backup, error) {
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
+	var hasSkipped atomic.Bool
 	cmd.stderr = &tool.Lines{Each: func(line string) {
-		if isSkippedFileError(line) {
-			kill(r.unreadableFilesError(summarizeResticStderr([]byte(line))))
+		if err := r.skippedFileError(line, cmd.dir); err != nil {
+			hasSkipped.Store(true)
+			kill(err)
 		}
 	}}
 	b.At, b.startedAt = b.At.UTC().Truncate(time.Second), time.Now().UnixNano()
@@ -256,7 +259,7 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	if why := context.Cause(running); err != nil && why != nil && ctx.Err() == nil {
 		err = why
 	}
-	if errors.Is(err, cairn.ErrCorrupt) || err != nil && summary.ID != "" {
+	if errors.Is(err, cairn.ErrCorrupt) || err != nil && (summary.ID != "" || hasSkipped.Load()) {
 		err = errors.Join(err, r.deleteIncompleteBackup(ctx, run))
 	} else if err != nil && running.Err() != nil {
 		err = errors.Join(err, r.unlockAfterKill(ctx))
