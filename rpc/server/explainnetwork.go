@@ -65,8 +65,13 @@ func (q *explainer) describeStranded(s *cairn.Share) string {
 		return fmt.Sprintf("has no share server: node %s reaches no subnet of its network with a free address, or the project has too many servers; "+
 			"delete an unused server, or move the share", node)
 	}
-	return fmt.Sprintf("is not served: it is active on node %s, but its share server %s is on node %s; it is served again once they are on one node",
+	text := fmt.Sprintf("is not served: it is active on node %s, but its share server %s is on node %s; it is served again once they are on one node",
 		node, server.Name, nodeName(q.view, server.Node))
+	// The cluster delays this promotion after repeated failures.
+	if r := q.view.ReplicaOn(s, server.Node); r != nil && r.State == cairn.ReplicaInSync {
+		text += fmt.Sprintf("; to end a wait, an operator can run: cairn share promote %s --project %s --to %s", s.Ref(), s.Project, nodeName(q.view, r.Node))
+	}
+	return text
 }
 
 // explainShareServerOf adds the network and server of a share to an explanation. If they are the
