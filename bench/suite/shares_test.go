@@ -45,17 +45,21 @@ func (r *report) benchMirroredShares(b *testing.B) {
 	} else {
 		b.Run("programs", func(b *testing.B) { b.Skip(err) })
 	}
-	runOnDisks := func(name, program, packages string, benchmark func(*testing.B, fileSystem, string)) {
-		for _, fs := range []fileSystem{ext4Disk(), xfsDisk()} {
+	runOnDisks := func(name, program, packages string, benchmark func(*testing.B, fileSystem, string), disks ...fileSystem) {
+		for _, fs := range disks {
+			row := name + "-" + fs.name
+			if fs.isSlow {
+				row = name + "-slow"
+			}
 			if _, err := exec.LookPath(program); err != nil {
-				b.Run(name+"-"+fs.name, func(b *testing.B) { b.Skip("needs the packages " + packages) })
+				b.Run(row, func(b *testing.B) { b.Skip("needs the packages " + packages) })
 				continue
 			}
-			r.runInNamespaces(b, name+"-"+fs.name, func(_ *report, b *testing.B, executable string) { benchmark(b, fs, executable) })
+			r.runInNamespaces(b, row, func(_ *report, b *testing.B, executable string) { benchmark(b, fs, executable) })
 		}
 	}
-	runOnDisks("files", "ceph-mds", "ceph-mon, ceph-osd, ceph-common, ceph-mds and nfs-ganesha-ceph", r.benchSmallFiles)
-	runOnDisks("smb", "smbd", "samba and smbclient", r.benchSMBCopies)
+	runOnDisks("files", "ceph-mds", "ceph-mon, ceph-osd, ceph-common, ceph-mds and nfs-ganesha-ceph", r.benchSmallFiles, ext4Disk(), xfsDisk())
+	runOnDisks("smb", "smbd", "samba and smbclient", r.benchSMBCopies, ext4Disk(), xfsDisk(), slowDisk())
 	r.runInNamespaces(b, "large", (*report).benchLargeFile)
 	r.runInNamespaces(b, "fleet", (*report).benchManyMirroredShares)
 }

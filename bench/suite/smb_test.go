@@ -59,24 +59,23 @@ func (r *report) benchSMBCopies(b *testing.B, fs fileSystem, executable string) 
 	files, sizeMiB := sizeFromEnv(b, "CAIRN_BENCH_FILES", 16, 1000), sizeFromEnv(b, "CAIRN_BENCH_VOLUME_MIB", 16, 512)
 	c, plainDir := startShareCluster(b, fs, executable, 3, "[smb]\n"), fs.mountTempDir(b)
 	startSamba(b, plainDir)
-	c.runCLI("share", "create", "bench", "--type", cairn.MirroredShareType, "--proto", "smb", "--size", fmt.Sprint(4096+c.rounds*sizeMiB, "MiB"))
-	c.runCLI("access", "allow", "bench", "ip", network.ClientGate, "rw")
-	c.awaitReplicasInSync("bench")
-	service := strings.TrimPrefix(c.getShare("bench").GetLocations()[0].GetUrl(), "smb:")
-	compare := func(what string, files, size int) {
+	// A server may acknowledge data that is only in its page cache.
+	uploadAndSync := func(service, source string, files int) sample {
+		result, began := c.uploadFiles(service, source, files), time.Now()
+		syscall.Sync()
+		result.perSecond = float64(files) / (float64(files)/result.perSecond + time.Since(began).Seconds())
+		return result
+	}
+	compare := func(title, service string, files, size int) {
 		source := filepath.Join(b.TempDir(), "source")
 		c.mustSucceed(os.WriteFile(source, randomData(size), 0o600))
 		syscall.Sync()
 		var ours, theirs []sample
 		for range c.rounds {
-			ours = append(ours, c.uploadFiles(service, source, files))
-			// A plain Samba acknowledges data that is only in its page cache.
-			plain, began := c.uploadFiles(plainService, source, files), time.Now()
-			runProgram(b, "sync", "--file-system", plainDir)
-			plain.perSecond = float64(files) / (float64(files)/plain.perSecond + time.Since(began).Seconds())
-			theirs = append(theirs, plain)
+			ours = append(ours, uploadAndSync(service, source, files))
+			theirs = append(theirs, uploadAndSync(plainService, source, files))
 		}
-		one := compareRates("mirrored SMB share, copying "+what+fs.titleSuffix, ours, "a plain Samba", theirs)
+		one := compareRates(title+fs.titleSuffix, ours, "a plain Samba", theirs)
 		amount := fmt.Sprint(files, " files")
 		if files == 1 {
 			amount = fmt.Sprint(sizeMiB, " MiB")
@@ -85,8 +84,16 @@ func (r *report) benchSMBCopies(b *testing.B, fs fileSystem, executable string) 
 		one.addDetail(fmt.Sprintf("%d × %s; %s, Samba %s", c.rounds, amount, fs.description, strings.TrimPrefix(runProgram(b, "smbd", "--version"), "Version ")))
 		r.addRow(one)
 	}
-	compare("a large file", 1, sizeMiB*mib)
-	compare("a tree with files of 16 KiB", files, smallSize)
+	for _, share := range []struct{ durability, title string }{{"always", "mirrored SMB share"}, {"flush", "mirrored SMB share with the durability flush"}} {
+		name := share.durability
+		c.runCLI("share", "create", name, "--type", cairn.MirroredShareType, "--proto", "smb", "--size", fmt.Sprint(4096+c.rounds*sizeMiB, "MiB"))
+		c.runCLI("share", "set", name, "--durability", share.durability)
+		c.runCLI("access", "allow", name, "ip", network.ClientGate, "rw")
+		c.awaitReplicasInSync(name)
+		service := strings.TrimPrefix(c.getShare(name).GetLocations()[0].GetUrl(), "smb:")
+		compare(share.title+", copying a large file", service, 1, sizeMiB*mib)
+		compare(share.title+", copying a tree with files of 16 KiB", service, files, smallSize)
+	}
 }
 
 // uploadFiles copies source into new directories of 20 files. One smbclient gets a command for each
