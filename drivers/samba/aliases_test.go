@@ -57,10 +57,16 @@ func TestBrowseListHasOnlyAccessibleNames(t *testing.T) {
 	}
 	expect([]string{"docs"}, "-U", "alice%"+s.password)
 	expect([]string{"web~secret"}, "-U", "bob%"+password)
-	expect(nil, "-N")
 	s.spec.Name = "papers"
 	s.mustExport(s.spec)
 	expect([]string{"papers"}, "-U", "alice%"+s.password)
+
+	// Guests can browse only in a share server that has something for them.
+	public := newNamedSpec(t, "4", "public", cairn.AccessRule{ID: "all", Kind: cairn.AccessIP, Who: "127.0.0.1", Level: cairn.AccessRO})
+	public.Server = "server"
+	s.mustExport(public)
+	s.browse("-U", "alice%"+s.password) // Samba's RPC process reloads only for a client that it admits.
+	expect([]string{"public"}, "-N")
 }
 
 func TestNameFollowsItsShare(t *testing.T) {

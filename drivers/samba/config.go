@@ -149,6 +149,8 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	ncalrpc dir = %[1]s/ncalrpc
 	guest account = %[3]s
 %[4]s	username map = %[1]s/usermap
+	# Cairn would overwrite a password that a client changes, so the old one would work again.
+	check password script = /bin/false
 	usershare max shares = 0
 	load printers = no
 	printcap name = /dev/null
@@ -162,7 +164,7 @@ func (c Config) renderSMBConf(dir string, services map[string]service, aliases m
 	acl_xattr:ignore system acls = yes
 	acl_xattr:default acl style = everyone
 	root preexec close = yes
-`, dir, c.Port, guestUser, renderGuestSettings(dir, services), role)
+`, dir, c.Port, guestUser, renderGuestSettings(dir, services)+renderAnonymousSettings(services), role)
 	out.Write(c.renderServices(dir, services, aliases, domain, ""))
 	return out.Bytes()
 }

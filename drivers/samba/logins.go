@@ -112,6 +112,17 @@ func renderGuestSettings(dir string, services map[string]service) string {
 	return "\tmap to guest = Bad User\n\tinclude = " + filepath.Join(dir, guestFilePrefix) + "%I\n"
 }
 
+// renderAnonymousSettings hides the users from clients without a password. That also hides the
+// shares, so it is off if guests have some to browse.
+func renderAnonymousSettings(services map[string]service) string {
+	for _, s := range services {
+		if s.isSingleProject && len(s.access.hosts) > 0 {
+			return "\trestrict anonymous = 0\n"
+		}
+	}
+	return "\trestrict anonymous = 1\n"
+}
+
 // writeLoginFiles writes the user map and the guest files of smb.conf. The caller holds e.mu.
 func (e *Exporter) writeLoginFiles() error {
 	// A node's own addresses offer the shares of all projects, so plain names are the default project's.
