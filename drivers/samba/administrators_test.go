@@ -158,6 +158,26 @@ func TestGroupsInAccessLists(t *testing.T) {
 	s.expect("offer", "carl", "smbclient", "-c", "get offers/q1 -")
 }
 
+func TestAccountsOverRPC(t *testing.T) {
+	s := newOfficeShare(t)
+	if s == nil {
+		return
+	}
+	s.setRules(officeRule("bob", cairn.AccessRW, "sales"))
+	const bob = "bob%password of bob"
+	for _, call := range []struct{ login, command, want string }{
+		{bob, "lookupnames sales", fmt.Sprint("S-1-22-2-", cairn.UserGroupGID("sales"))},
+		{bob, `chgpasswd2 bob "password of bob" another-password`, "PASSWORD_RESTRICTION"},
+		{bob, "enumdomusers", "user:[bob]"},
+		{"%", "enumdomusers", denied},
+	} {
+		out, err := exec.CommandContext(t.Context(), "rpcclient", "127.0.0.1", "-U", call.login, "-c", call.command).CombinedOutput()
+		if !strings.Contains(string(out), call.want) {
+			t.Errorf("%s as %s: %s (%v), want %s", call.command, call.login, out, err, call.want)
+		}
+	}
+}
+
 // recordWarning returns an option that stores the latest warning.
 func recordWarning(latest *atomic.Value) func(*samba.Config) {
 	return func(c *samba.Config) { c.Warn = func(_ cairn.ReplicaID, err error) { latest.Store(fmt.Sprint(err)) } }
@@ -184,16 +204,47 @@ func TestHomeFolders(t *testing.T) {
 		t.Errorf("bob does not own his folder (%v)", err)
 	}
 
-	s.expect("", "bob", "smbclient", "-c", "mkdir Carl")
-	s.setRules(alice, bob, officeRule("carl", cairn.AccessHome), officeRule("boss", cairn.AccessAdmin))
-	s.waitForWarning(&warning, "open to everyone: 1, such as carl")
+	// Others have taken the names of new users, and an administrator has prepared some folders.
+	boss := officeRule("boss", cairn.AccessAdmin)
+	s.setRules(alice, bob, boss, officeRule("eve", cairn.AccessRW))
+	s.expect("", "bob", "smbclient", "-c", "mkdir Carl; put /etc/hostname Carl/his; put /etc/hostname gus")
+	s.expect("", "alice", "smbclient", "-c", "mkdir alice/closed; rename alice/closed fred")
+	s.expect("", "boss", "smbclient", "-c", "mkdir Dora; put /etc/hostname Dora/old; mkdir eve; put /etc/hostname eve/old; mkdir hr")
+	s.expect("", "boss", "smbcacls", "eve", "-S", "ACL:eve:ALLOWED/OI|CI/FULL")
+	s.expect("", "boss", "smbcacls", "hr", "-S", "ACL:alice:ALLOWED/OI|CI/FULL")
+	rules := []cairn.AccessRule{alice, bob, boss, officeRule("hr", cairn.AccessHome)}
+	newcomers := []string{"carl", "dora", "eve", "fred", "gus"}
+	for _, user := range newcomers {
+		rules = append(rules, officeRule(user, cairn.AccessHome))
+	}
+	s.setRules(rules...)
+	for _, user := range newcomers {
+		s.expect("", user, "smbclient", "-c", "put /etc/hostname "+user+"/diary")
+		s.expect(denied, "bob", "smbclient", "-c", "get "+user+"/diary -")
+	}
+	for _, user := range []string{"dora", "eve"} {
+		s.expect("", user, "smbclient", "-c", "get "+user+"/old -")
+		s.expect(denied, "bob", "smbclient", "-c", "get "+user+"/old -")
+	}
+	if aside, _ := filepath.Glob(filepath.Join(s.spec.Root, "Carl (moved *)", "his")); len(aside) != 1 {
+		t.Errorf("bob's folder was moved to %q", aside)
+	}
+	s.waitForWarning(&warning, "home folder hr: a closed folder")
+	s.expect(denied, "hr", "smbclient", "-c", "ls hr/*")
+
+	// Without a change of the rules, a missing folder appears, and one whose owner has changed returns.
+	s.expect("", "boss", "smbcacls", "alice", "-C", "bob")
+	s.expect("", "boss", "smbclient", "-c", "rename hr personnel")
+	s.waitForWarning(&warning, "<nil>")
+	s.expect("", "hr", "smbclient", "-c", "put /etc/hostname hr/diary")
 	for _, user := range []string{"alice", "boss"} {
 		s.expect("", user, "smbclient", "-c", "get alice/moved -; get alice/tax/2026 -")
 	}
 
-	s.expect("", "alice", "smbclient", "-c", "mkdir alice/closed; rename alice/closed fred")
-	s.setRules(alice, officeRule("fred", cairn.AccessHome))
-	s.waitForWarning(&warning, "1, such as fred")
+	s.setRules(officeRule("alice", cairn.AccessRW), officeRule("bob", cairn.AccessRW)) // as in a clone
+	s.expect(denied, "bob", "smbclient", "-c", "rename alice other")
+	s.expect(denied, "bob", "smbcacls", "/", "-S", "ACL:bob:ALLOWED/OI|CI/FULL")
+	s.expect("", "bob", "smbclient", "-c", "mkdir a; rename a b; rmdir b")
 }
 
 func TestFoldersOfUnixGroupsAreReported(t *testing.T) {

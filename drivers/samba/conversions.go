@@ -1,6 +1,7 @@
 package samba
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -111,7 +112,7 @@ func (e *Exporter) warn(id drivers.ExportID, warning error) {
 func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec, s settings, endWait func()) {
 	for attempt, backoff := 1, minConversionPause; ; attempt++ {
 		started := time.Now()
-		openHomes, rootErr := prepareRoot(s.root, e.config.Cluster, s.access)
+		rootErr := e.prepareRoot(spec, s)
 		result, err := convertPermissions(ctx, s.root, e.config.Cluster, spec.Share, s.access, func(isUsable bool) {
 			if attempt == 1 {
 				e.warn(spec.ID, errors.New("the access lists of existing files are still being converted; until then, closing a folder can leave its files open"))
@@ -120,6 +121,9 @@ func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec
 				endWait()
 			}
 		})
+		if err == nil && len(s.access.homeOwners) > 0 {
+			err = guardHomes(s.root)
+		}
 		if s.modules.hasForkFiles {
 			err = errors.Join(err, copyForks(ctx, s.root, func() {
 				e.warn(spec.ID, errors.New("existing resource forks are still being converted; until then, Macs miss some of them"))
@@ -141,22 +145,17 @@ func (e *Exporter) convertUntilDone(ctx context.Context, spec drivers.ExportSpec
 			pause, backoff = backoff, min(2*backoff, maxConversionPause)
 			e.config.Logger.Warn("samba: cannot convert the permissions of existing files", "share", spec.Share, "error", err, "retry", pause)
 			err = fmt.Errorf("existing files cannot be converted, so users may be denied access, and closing a folder can leave its files open: %w", err)
-		case rootErr != nil:
-			err = rootErr
-		case len(openHomes) > 0:
-			err = fmt.Errorf("home folders existed already, and belong to another user or are open to everyone: %d, such as %s; an administrator must rename them", len(openHomes), openHomes[0])
 		case result.closed > 0:
 			err = fmt.Errorf("files or folders of a Unix group stay closed to the share's users: %d, such as %s; only an administrator of the share can open them", result.closed, result.firstClosed)
 		case result.exposed > 0:
 			err = fmt.Errorf("files or folders give Everyone full control, even if their folder is closed: %d, such as %s", result.exposed, result.firstExposed)
 		}
-		e.warn(spec.ID, err)
-		if endWait(); err == nil {
-			return
+		e.warn(spec.ID, cmp.Or(rootErr, err))
+		var again <-chan time.Time
+		if endWait(); err != nil {
+			again = time.After(pause)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !e.watchRoot(ctx, spec, s, err, rootErr, again) {
 			return
 		}
 	}

@@ -136,9 +136,6 @@ func TestRecycleBin(t *testing.T) {
 		t.Errorf("alice's bin has %q (%v), want nothing", names, err)
 	}
 
-	must(t, alice.Rename(`#deleted\alice\plans`, "plans"))
-	must(t, bob.WriteFile(`plans\his`, nil, 0o666))
-
 	s.spec.SMB.RecycleDays = 0
 	s.mustExport(s.spec)
 	must(t, s.mountAs("alice").Remove("restored"))

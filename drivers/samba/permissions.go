@@ -234,6 +234,13 @@ func (c *converter) convertFile(fd int, hasPrivateFile bool) error {
 	switch {
 	case isPrivate(&st):
 		c.private++
+		if uid, ok := c.successors[st.Uid]; ok { // Only its Unix owner can open it.
+			c.changes++
+			if err := unix.Fchown(fd, int(uid), -1); err != nil {
+				return fmt.Errorf("chown: %w", err)
+			}
+			st.Uid = uid
+		}
 		return c.protect(fd, &st, acls[windowsACL])
 	case hasPrivateFile: // Samba does not check the ACL of a file that a rename replaces.
 		sticky, err = unix.S_ISVTX, c.protect(fd, &st, acls[windowsACL])

@@ -15,11 +15,11 @@ import (
 // binName is the directory in a share's root that has a recycle bin for each user.
 const binName = "#deleted"
 
-// recycleSettings configure vfs_recycle(8). Only the top of a user's bin is closed to others, so
-// that they can use a folder that the user moves back.
+// recycleSettings configure vfs_recycle(8). It creates folders without a list, so they are private
+// until binFolders has given them one.
 const recycleSettings = `	recycle:repository = ` + binName + `/%u
 	recycle:directory_mode = 0700
-	recycle:subdir_mode = 0777
+	recycle:subdir_mode = 0700
 	recycle:keeptree = yes
 	recycle:versions = yes
 	recycle:exclude = ~$* *.tmp .~lock.* .DS_Store Thumbs.db

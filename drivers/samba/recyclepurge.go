@@ -43,9 +43,10 @@ func (e *Exporter) updateRecycling(ctx context.Context, name string, spec driver
 func (e *Exporter) recycleUntilDone(ctx context.Context, name string, r *recycler) {
 	ticker := time.NewTicker(recycleInterval)
 	defer ticker.Stop()
+	folders := &binFolders{converter: converter{cluster: e.config.Cluster}}
 	for nextWarning := (time.Time{}); ; {
 		// A full share may have no space for a new bin until files are purged.
-		err := errors.Join(prepareRecycleBin(r.root, r.access), r.purge(ctx, time.Now()))
+		err := errors.Join(prepareRecycleBin(r.root, r.access), r.purge(ctx, time.Now()), folders.update(ctx, r.root))
 		if err != nil && ctx.Err() == nil && time.Now().After(nextWarning) {
 			e.config.Logger.Warn("samba: cannot maintain the recycle bin; deleted files may be lost, or retained for too long", "share", name, "error", err)
 			nextWarning = time.Now().Add(expiryInterval)
