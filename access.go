@@ -40,6 +40,7 @@ type AccessRule struct {
 	// NTHash is the sealed NT hash of that password; empty if the user has no password.
 	NTHash string `json:",omitempty" since:"11"`
 	// IsSuspended is set while that user is disabled, or has no password or no role in the project.
+	// A rule with a Secret is suspended while the project's user with its name is disabled.
 	IsSuspended bool `json:",omitempty" since:"11"`
 	// IsAdmin makes a writer of an SMB share an administrator of its files. HasHome gives it a folder
 	// that is closed to other users.

@@ -44,6 +44,10 @@ const (
 	CauseIncomplete Cause = "INCOMPLETE"
 	// The user has no access rule on the share. Reason: NOT_FOUND.
 	CauseNoRule Cause = "NO_ACCESS_RULE"
+	// An earlier user had an SMB login with that name, and may have left files. Reason: EXISTS.
+	CauseLeaverName Cause = "LEAVER_NAME"
+	// The SMB login with the user's name is not that user's. Reason: PRECONDITION or EXISTS.
+	CauseLoginNotJoined Cause = "LOGIN_NOT_JOINED"
 	// The share or volume is a member of a group. Reason: IN_USE.
 	CauseInGroup Cause = "IN_GROUP"
 	// The group still has members. Reason: IN_USE.
@@ -129,6 +133,8 @@ func Causes() map[Cause][]string {
 		CauseReadOnly:          {"volume", "project"},
 		CauseIncomplete:        {"volume", "project"},
 		CauseNoRule:            nil,
+		CauseLeaverName:        {"user", "project"},
+		CauseLoginNotJoined:    {"user", "project"},
 		CauseInGroup:           {"resource", "group", "project"},
 		CauseGroupHasMembers:   {"group"},
 		CauseGroupHasSnapshots: {"group"},

@@ -62,9 +62,11 @@ var eventTexts = map[string]string{
 	"access.login":    "user %s logs in to %s as %s: its login collided with that of another user",
 	"access.password": "user %s gets a new password for %s",
 
-	"access.joined":    "user %s logs in to %s with the password of user/%s",
-	"access.suspended": "user %s cannot log in to %s while user/%s is disabled, or lacks a password or a role in the project",
-	"access.resumed":   "user %s can log in to %s again, with the password of user/%s",
+	"access.joined":             "user %s logs in to %s with the password of user/%s",
+	"access.suspended":          "user %s cannot log in to %s while user/%s is disabled, or lacks a password or a role in the project",
+	"access.suspended/separate": "user %s cannot log in to %s while user/%s is disabled",
+	"access.resumed/separate":   "user %s can log in to %s again, because user/%s is enabled",
+	"access.resumed":            "user %s can log in to %s again, with the password of user/%s",
 
 	"backup.created":          "%s was backed up to %s as %s",
 	"backup.failed":           "the backup of %s failed: %s",

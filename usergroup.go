@@ -26,7 +26,10 @@ func CheckUserGroup(group string) error {
 	if group != strings.ToLower(group) {
 		return fmt.Errorf("group name %q: SMB group names are case-insensitive; use lowercase letters: %w", group, ErrInvalid)
 	}
-	if slices.Contains([]string{"root", "cairn", "nobody", "none", "everyone"}, group) {
+	// A client that looks up one of Windows' names gets its well-known SID, which may mean every user.
+	const reserved = "root cairn nobody none everyone builtin administrators users guests replicator " +
+		"dialup network batch interactive service local iusr proxy self restricted system"
+	if slices.Contains(strings.Fields(reserved), group) {
 		return fmt.Errorf("group name %q: has a special meaning for SMB servers; use another one: %w", group, ErrInvalid)
 	}
 	return nil

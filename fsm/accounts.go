@@ -17,6 +17,10 @@ type CreateAccount struct {
 	Account cairn.Account
 	// Fallback is the user's name if the display name is not a valid name, or was ever in use.
 	Fallback string
+	// IsSamePerson gives the user the SMB login that an earlier user with its name had in its default
+	// project. NeedsLogin rejects a user whom the groups of that project would reject.
+	IsSamePerson bool `since:"11"`
+	NeedsLogin   bool `since:"11"`
 }
 
 // UpdateAccount sets the non-nil fields of a user's account.
@@ -44,7 +48,7 @@ type RevokeSession struct {
 type revocation RevokeSession
 
 // tombstone is the name of a deleted user or project. Resources and quotas may still refer to the
-// name, so it is never chosen for a new one.
+// name, so it is never chosen for a new one. See also kindLogin.
 type tombstone struct {
 	Kind cairn.Kind
 	Name string
@@ -61,7 +65,7 @@ func (c *RevokeSession) idempotencyTarget() string { return "session/" + c.ID }
 
 func (c *CreateAccount) apply(tx *Tx) (string, error) {
 	row := cairn.User{Name: c.Account.DisplayName, CreatedAt: tx.meta.At, Account: c.Account}
-	if !tx.isFreshName(cairn.KindUser, row.Name) || tx.User(row.Name) != nil {
+	if !c.IsSamePerson && !tx.isFreshName(cairn.KindUser, row.Name) || tx.User(row.Name) != nil {
 		row.Name = c.Fallback
 	}
 	if err := cmp.Or(cairn.CheckName("user", row.Name), tx.checkUserDisplayName(row.Name, c.Account.DisplayName)); err != nil {
@@ -69,6 +73,9 @@ func (c *CreateAccount) apply(tx *Tx) (string, error) {
 	}
 	if tx.User(row.Name) != nil {
 		return "", wrapf(cairn.ErrExists, "user %s", row.Name)
+	}
+	if err := c.checkLogin(tx, &row); err != nil {
+		return "", err
 	}
 	row.Account.Generation = tx.index
 	putRow(tx, tx.users, &row)
@@ -113,6 +120,9 @@ func (c *UpdateAccount) apply(tx *Tx) (string, error) {
 	}
 	putRow(tx, tx.users, &row)
 	tx.emitEvent(event, row.Project, userRef(c.User), c.User)
+	if account.Disabled != old.Account.Disabled {
+		tx.suspendSeparateRules(&row)
+	}
 	return c.User, c.updateLogins(tx)
 }
 

@@ -153,16 +153,17 @@ func (c *UpdateAccount) updateLogins(tx *Tx) error {
 	tx.applyAccountState(c.User)
 	for name := range strings.FieldsSeq(c.JoinProjects) {
 		project := cairn.ProjectID(name)
-		rules := slices.Collect(tx.RulesOfLogin(project, user.DisplayName()))
-		if len(rules) == 0 {
-			rules = slices.Collect(tx.RulesOfLogin(project, user.Name))
+		who := user.DisplayName()
+		if firstRow(tx.RulesOfLogin(project, who)) == nil && (tx.ownerOfLogin(project, who) == nil || firstRow(tx.RulesOfLogin(project, user.Name)) != nil) {
+			who = user.Name
 		}
+		rules := slices.Collect(tx.RulesOfLogin(project, who))
 		switch {
 		case c.Password == nil || c.NTHash == "":
 			return wrapf(cairn.ErrInvalid, "user %s: joining a login needs a new password", c.User)
-		case len(rules) == 0:
+		case len(rules) == 0 && tx.ownerOfLogin(project, who) == nil:
 			return wrapf(cairn.ErrNotFound, "user %s: no SMB share of project %s has a rule for that name; add one first", c.User, project)
-		case cmp.Or(rules[0].Account, c.User) != c.User:
+		case len(rules) > 0 && cmp.Or(rules[0].Account, c.User) != c.User:
 			return JoinedLoginError(rules[0].Who, rules[0].Account)
 		case !tx.isPrivileged(user) && !tx.hasRoleInProject(user, project):
 			return wrapf(cairn.ErrPrecondition, "user %s: has no role in project %s; grant one first", c.User, project)
@@ -170,18 +171,8 @@ func (c *UpdateAccount) updateLogins(tx *Tx) error {
 		for _, rule := range rules {
 			tx.updateJoinedRule(rule, user, c.NTHash)
 		}
+		tx.setOwnerOfLogin(project, who, user.Name)
 		tx.applyMemberships(project, nil) // Group rules can now admit the user.
 	}
 	return nil
-}
-
-// denyJoinedRules revokes the rules of a user who is being deleted, so that a later user of the
-// same name does not inherit them.
-func (tx *Tx) denyJoinedRules(user string) {
-	for _, rule := range tx.joinedRules(user) {
-		row := *rule
-		row.NTHash, row.IsSuspended = "", true
-		tx.denyRule(tx.ruleTargetOf(rule), &row)
-		tx.updateAllDesiredStates(rule.Share, nil)
-	}
 }

@@ -59,6 +59,9 @@ func (v *View) RulesOfLogin(project cairn.ProjectID, user string) iter.Seq[*cair
 
 func (v *View) rulesOfUnsuffixedLogin(owner string) iter.Seq[*cairn.AccessRule] {
 	return func(yield func(*cairn.AccessRule) bool) {
+		if v.isDormantLogin(owner) {
+			return
+		}
 		for r := range scanIndex(v.rules, rulesByLogin, owner+"\x00") {
 			if !r.State.Denied() && !v.hasLoginOfOtherProject(r) && !yield(r) {
 				return
@@ -85,8 +88,10 @@ func (tx *Tx) fillRuleLoginAndPassword(project cairn.ProjectID, row *cairn.Acces
 	if own := tx.Rule(row.ID); own == nil || own.State.Denied() || tx.hasLoginOfOtherProject(own) {
 		// Revoke the old rules, because the login gets a new password.
 		tx.denyLoginOnTransferredShares(project, row.Who)
+		tx.denyDormantLogin(project, row.Who)
 		if user := tx.accountForNewLogin(project, row.Who); user != nil && !row.Secret.IsChosenLogin() {
 			tx.joinRule(row, project, user, user.Account.NTHash)
+			tx.setOwnerOfLogin(project, row.Who, user.Name)
 		}
 	}
 }

@@ -246,6 +246,11 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 	if !row.Kind.HasSecret() {
 		row.Secret = cairn.Secret{}
 	}
+	if project := to.share.Project; hasLogin(&row) {
+		if err := tx.checkOwnerOfLogin(project, row.Who, tx.NamesakeOfLogin(project, row.Who)); err != nil {
+			return "", false, err
+		}
+	}
 	tx.fillRuleLoginAndPassword(to.share.Project, &row)
 	if tx.hasVersion(tenancyVersion) {
 		row.Project = to.share.Project
@@ -280,7 +285,7 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	if err := tx.CheckLocks(to.share.ID, cairn.TaskDeny); err != nil {
 		return "", err
 	}
-	tx.denyRule(to, rule)
+	tx.removeRule(to, rule)
 	if rule.Kind == cairn.AccessGroup {
 		tx.deriveMemberRules(to)
 	}
@@ -293,6 +298,13 @@ func (c *DenyAccess) share(tx *Tx) cairn.ShareID {
 		return rule.Share
 	}
 	return c.FencedFrom
+}
+
+// removeRule denies a rule on request. A login with a password of its own ends with its last rule.
+func (tx *Tx) removeRule(to ruleTarget, rule *cairn.AccessRule) {
+	if tx.denyRule(to, rule); hasLogin(rule) {
+		tx.denyDormantLogin(to.share.Project, rule.Who)
+	}
 }
 
 func (tx *Tx) denyRule(to ruleTarget, rule *cairn.AccessRule) {
@@ -332,7 +344,7 @@ func (c *SetAccess) apply(tx *Tx) (string, error) {
 	}
 	for _, rule := range before {
 		if !kept[rule.ID] && !rule.State.Denied() && rule.Kind != cairn.AccessMember {
-			tx.denyRule(to, rule)
+			tx.removeRule(to, rule)
 			anyChanged = true
 		}
 	}

@@ -186,8 +186,11 @@ func (tx *Tx) transferRules(s *cairn.Share, secrets []UserSecret) {
 		// Give the rule a login of the new project. A share that returns to its login's project
 		// keeps that login.
 		if tx.hasLoginOfOtherProject(&row) {
-			next.Secret, next.Account, next.NTHash, next.IsSuspended = fresh[row.Who], "", "", false
-			tx.fillRuleLoginAndPassword(s.Project, &next)
+			next.Secret, next.Account, next.NTHash, next.IsSuspended = cairn.Secret{}, "", "", false
+			if tx.checkOwnerOfLogin(s.Project, row.Who, tx.NamesakeOfLogin(s.Project, row.Who)) == nil {
+				next.Secret = fresh[row.Who]
+				tx.fillRuleLoginAndPassword(s.Project, &next)
+			}
 		}
 		if isValidSecret(next.Secret) || next.Account != "" {
 			tx.applyChangedCredentials(&next)

@@ -129,14 +129,17 @@ func (v *View) MemberLogin(project cairn.ProjectID, user *cairn.User) (cairn.Acc
 	if name := user.DisplayName(); cairn.CheckName("user", name) == nil && cairn.CheckLogin(name) == nil {
 		row.Who = name
 	}
-	switch {
+	switch other := firstRow(v.RulesOfLogin(project, row.Who)); {
 	case v.isPrivileged(user):
 		return row, wrapf(cairn.ErrPrecondition, "user %s: administers the cluster, so a group cannot make SMB accept its password; add another user for files", user.Name)
-	case firstRow(v.RulesOfLogin(project, row.Who)) != nil:
-		return row, wrapf(cairn.ErrPrecondition, "user %s: the SMB login %s in project %s has a password of its own; join it to the user first", user.Name, row.Who, project)
+	case other != nil && other.Account != "":
+		return row, wrapf(cairn.ErrExists, "user %s: the SMB login %s in project %s belongs to user/%s; choose another name", user.Name, row.Who, project, other.Account)
+	case other != nil:
+		err := wrapf(cairn.ErrPrecondition, "user %s: the SMB login %s in project %s has a password of its own; join it to the user first", user.Name, row.Who, project)
+		return row, cairn.CauseLoginNotJoined.Wrap(err, user.Name, string(project))
 	}
 	v.joinRule(&row, project, user, user.Account.NTHash)
-	return row, cairn.CheckLogin(row.Who)
+	return row, cmp.Or(cairn.CheckLogin(row.Who), v.checkOwnerOfLogin(project, row.Who, user))
 }
 
 // applyMemberships updates the rules of a project after the groups of some users have changed. All
@@ -230,6 +233,8 @@ func (tx *Tx) grantMemberRule(to ruleTarget, user *cairn.User, want *cairn.Acces
 	}
 	tx.assignLogin(to.share.Project, &row)
 	tx.denyLoginOnTransferredShares(to.share.Project, row.Who)
+	tx.denyDormantLogin(to.share.Project, row.Who)
+	tx.setOwnerOfLogin(to.share.Project, row.Who, user.Name)
 	tx.queueRuleChange(to, &row, cairn.RuleQueuedToApply)
 	tx.emitAccessEvent("access.allowed", to, row.Kind, row.Who, row.FullLevel(), to.ref())
 	return true

@@ -73,13 +73,13 @@ func (c *DeleteUser) apply(tx *Tx) (string, error) {
 	if tx.isLastAdmin(user) {
 		return "", lastAdminError(c.Name)
 	}
+	tx.retireLogins(user)
 	tx.removeTokensAndGrants(c.Name)
 	tx.removeMemberships(c.Name)
 	if tx.hasVersion(accountsVersion) {
 		tx.removeRevocations(c.Name)
 		putRow(tx, tx.tombstones, &tombstone{cairn.KindUser, c.Name})
 	}
-	tx.denyJoinedRules(c.Name)
 	removeRow(tx, tx.users, c.Name)
 	tx.emitEvent("user.deleted", user.Project, cairn.Ref{Kind: cairn.KindUser, Name: c.Name}, c.Name)
 	return c.Name, nil

@@ -103,7 +103,10 @@ var verbs = map[string]func(*story, *args) Command{
 		return &RevokeRole{a.positionalArg(0), cairn.ProjectID(a.positionalArg(1))}
 	},
 	"create-account": func(_ *story, a *args) Command {
-		return &CreateAccount{cairn.Account{DisplayName: a.positionalArg(0), NTHash: a.takeValue("nt", "")}, a.takeValue("fallback", "random")}
+		return &CreateAccount{
+			Account:  cairn.Account{DisplayName: a.positionalArg(0), NTHash: a.takeValue("nt", ""), DefaultProject: cairn.ProjectID(a.takeValue("home", ""))},
+			Fallback: a.takeValue("fallback", "random"), IsSamePerson: a.hasFlag("same"), NeedsLogin: a.hasFlag("login"),
+		}
 	},
 	"update-account": func(_ *story, a *args) Command {
 		return &UpdateAccount{

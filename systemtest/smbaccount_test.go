@@ -161,9 +161,7 @@ func TestJoiningAnSMBLogin(t *testing.T) {
 		if got := o.run("access allow docs user " + name + " rw --project team"); !strings.Contains(got, "password of its own") {
 			t.Errorf("a rule for %s has no warning: %q", name, got)
 		}
-		if got := o.run("user disable " + name); !strings.Contains(got, "docs (project team)") {
-			t.Errorf("disabling %s does not name the share: %q", name, got)
-		}
+		o.expectAccessEnds(docs, login.GetWho(), login.GetPassword(), func() { o.run("user disable " + name) })
 		o.run("user enable " + name)
 		o.awaitLogin(docs, login.GetWho(), password, false)
 		o.expectAccessEnds(docs, login.GetWho(), login.GetPassword(), func() { o.run("user password "+name+" --join team --password-file", o.file(password)) })

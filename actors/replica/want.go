@@ -206,6 +206,9 @@ func (w *Want) collectRules(v *fsm.View, snapshot cairn.SnapshotID) []cairn.Acce
 		default: // Queued rules are not passed to the exporter.
 			continue
 		}
+		if rule.IsSuspended && rule.Initiator == "" { // Access lists need the name only of a login.
+			continue
+		}
 		r := *rule
 		r.State, r.CreatedAt, r.Project = "", 0, ""
 		if r.Kind == cairn.AccessMember {

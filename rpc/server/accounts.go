@@ -67,7 +67,7 @@ func (s *accountService) CreateAccount(ctx context.Context, req *pb.CreateAccoun
 	if err != nil {
 		return nil, err
 	}
-	cmd := &fsm.CreateAccount{Fallback: randomName(), Account: cairn.Account{
+	cmd := &fsm.CreateAccount{Fallback: randomName(), IsSamePerson: req.GetSamePerson(), NeedsLogin: req.GetNeedsLogin(), Account: cairn.Account{
 		DisplayName: u.GetDisplayName(), Description: u.GetDescription(), Email: u.GetEmail(),
 		DefaultProject: cairn.ProjectID(u.GetDefaultProject()), Disabled: u.GetDisabled(), Password: hash,
 	}}

@@ -63,13 +63,25 @@ func joinedAccountOf(v *fsm.View, rule *cairn.AccessRule) string {
 // separateRuleNotes names the shares whose rules for a user's name do not depend on the user. An
 // empty project selects all.
 func separateRuleNotes(v *fsm.View, name string, project cairn.ProjectID) []string {
+	return noteSeparateRules(v, name, "warning: access rules for that name have passwords of their own, and still work; if they are this user's, remove them from ",
+		func(user *cairn.User, rule *cairn.AccessRule) bool {
+			return !rule.IsSuspended && !v.EndsWithUser(user, rule) && (project == "" || v.Share(rule.Share).Project == project)
+		})
+}
+
+// endedRuleNotes names the shares whose rules with a password of their own end with the user.
+func endedRuleNotes(v *fsm.View, name string) []string {
+	return noteSeparateRules(v, name, "access rules for that name with passwords of their own end too, in ", v.EndsWithUser)
+}
+
+func noteSeparateRules(v *fsm.View, name, text string, isSelected func(*cairn.User, *cairn.AccessRule) bool) []string {
 	user := v.User(name)
 	if user == nil {
 		return nil
 	}
 	var shares []string
 	for rule := range v.SeparateRules(user) {
-		if share := v.Share(rule.Share); project == "" || share.Project == project {
+		if share := v.Share(rule.Share); isSelected(user, rule) {
 			shares = append(shares, share.Name+" (project "+string(share.Project)+")")
 		}
 	}
@@ -77,6 +89,5 @@ func separateRuleNotes(v *fsm.View, name string, project cairn.ProjectID) []stri
 		return nil
 	}
 	slices.Sort(shares)
-	return []string{"warning: access rules for that name have passwords of their own, and still work; if they are this user's, remove them from " +
-		namelist.Join(slices.Compact(shares))}
+	return []string{text + namelist.Join(slices.Compact(shares))}
 }

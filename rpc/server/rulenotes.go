@@ -42,12 +42,14 @@ func loginNote(v *fsm.View, project cairn.ProjectID, rule *cairn.AccessRule) str
 		return ""
 	}
 	for stored := range v.RulesOfLogin(project, rule.Who) {
-		if stored.IsSuspended {
+		if stored.IsSuspended && stored.Account == "" {
+			return fmt.Sprintf("warning: %s cannot log in while the user with that name is disabled", rule.Who)
+		} else if stored.IsSuspended {
 			return fmt.Sprintf("warning: %s cannot log in while user/%s is disabled, or lacks a password or a role in the project", rule.Who, stored.Account)
 		}
 	}
 	if user := v.NamesakeOfLogin(project, rule.Who); user != nil && v.AccountOfLogin(project, rule.Who) == nil {
-		return fmt.Sprintf("warning: the login %s has a password of its own, and does not end with user/%s; an administrator can join them when setting that user's password", rule.Who, user.Name)
+		return fmt.Sprintf("warning: the login %s has a password of its own, not that of user/%s; an administrator can join them when setting that user's password", rule.Who, user.Name)
 	}
 	return ""
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -48,12 +49,29 @@ func (s *accessService) UpdateUserGroup(ctx context.Context, req *pb.UpdateUserG
 	response := &pb.UpdateUserGroupResponse{Group: userGroupPB(out.view, project, cmd.Group), Event: out.view.LastEvent(), Task: out.taskPB()}
 	for _, name := range cmd.Add {
 		if user := out.view.User(name); user != nil {
-			if login, err := out.view.MemberLogin(project, user); err == nil && login.NTHash == "" {
+			login, err := out.view.MemberLogin(project, user)
+			if err == nil && login.Who != user.DisplayName() {
+				response.Notes = append(response.Notes, fmt.Sprintf("user %s logs in over SMB as %s", quoteTruncated(user.DisplayName()), login.Who))
+			}
+			if err == nil && login.NTHash == "" {
 				response.Notes = append(response.Notes, fmt.Sprintf("user %s can log in over SMB once it gets a new password", user.DisplayName()))
 			}
+			response.Notes = append(response.Notes, overriddenUserNotes(out.view, project, user)...)
 		}
 	}
 	return response, nil
+}
+
+// overriddenUserNotes warns of the shares in which a user's groups override its read-only rule.
+func overriddenUserNotes(v *fsm.View, project cairn.ProjectID, user *cairn.User) (notes []string) {
+	for rule := range v.RulesOfLogin(project, user.DisplayName()) {
+		if share := v.Share(rule.Share); rule.Kind == cairn.AccessUser && rule.Level == cairn.AccessRO && !share.Deleted() {
+			for _, note := range groupOverrideNotes(v, []cairn.AccessRule{*rule}) {
+				notes = append(notes, fmt.Sprintf("%s (%s)", strings.TrimPrefix(note, "warning: "), share.Ref()))
+			}
+		}
+	}
+	return notes[:min(len(notes), maxRuleNotes)]
 }
 
 // findGroupUser accepts a user's name or login name. It reveals no user outside the project.

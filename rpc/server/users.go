@@ -121,7 +121,8 @@ func (s *userService) DeleteUser(ctx context.Context, req *pb.DeleteUserRequest)
 	if req.GetName() == "" {
 		return nil, fmt.Errorf("user: name is missing: %w", cairn.ErrInvalid)
 	}
-	notes := separateRuleNotes(s.cfg.State.View(), req.GetName(), "")
+	v := s.cfg.State.View()
+	notes := append(endedRuleNotes(v, req.GetName()), separateRuleNotes(v, req.GetName(), "")...)
 	_, err := s.commitMutation(ctx, changeFromCommand(req.GetMutation(), &fsm.DeleteUser{Name: req.GetName()}))
 	return &pb.DeleteUserResponse{Notes: notes}, err
 }

@@ -30,6 +30,8 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseReadOnly:          "add --read-only, or run: `cairn volume set {volume} --read-only=false --project {project}`",
 	cairn.CauseIncomplete:        "see: `cairn why volume/{volume} --project {project}`",
 	cairn.CauseNoRule:            "`cairn access allow` adds one",
+	cairn.CauseLeaverName:        "for the same person, an administrator can use: `cairn user add {user} --project {project} --same-person`",
+	cairn.CauseLoginNotJoined:    "for the same person, an administrator can run: `cairn user password {user} --join {project}`",
 	cairn.CauseInGroup:           "run: `cairn group remove {group} {resource} --project {project}`",
 	cairn.CauseGroupHasMembers:   "use `cairn group remove`, or add --with-members",
 	cairn.CauseGroupHasSnapshots: "add --snapshots",

@@ -20,6 +20,7 @@ import (
 type accountOptions struct {
 	role, project, passwordFile string
 	isAdmin, generatesPassword  bool
+	isSamePerson                bool
 	groups                      []string
 }
 
@@ -32,7 +33,8 @@ here, or later with cairn user password and cairn user grant. If NAME is not a v
 logs in as NAME but gets a random name here.
 
 The password also opens the SMB shares of the user's projects that have a rule for NAME. Give a user who only works with files
-the role reader, which changes nothing in the console.`,
+the role reader, which changes nothing in the console. If an earlier user with that name had an SMB login in the project, the
+new user would get its files, so the command needs --same-person.`,
 		example: `
 cairn user add ann --role member --project shop --generate-password
 cairn user add cy --role reader --project shop --generate-password
@@ -44,6 +46,7 @@ cairn user add bob --role admin --password-file -`,
 	cmd.Flags().StringVar(&in.role, "role", "", "admin, member or reader (default: member with --project, otherwise none)")
 	cmd.Flags().StringVar(&in.project, "project", "", "project of a member or reader")
 	cmd.Flags().StringSliceVar(&in.groups, "group", nil, "add the user to this `GROUP` of the project; can be repeated")
+	cmd.Flags().BoolVar(&in.isSamePerson, "same-person", false, "give the user the SMB files of the project's earlier user with this name")
 	cmd.Flags().BoolVar(&in.isAdmin, "admin", false, "the same as --role admin")
 	cmd.Flags().BoolVar(&in.generatesPassword, "generate-password", false, "set a random password and print it")
 	cmd.Flags().StringVar(&in.passwordFile, "password-file", "", "`FILE` with the password; - prompts for it, or reads stdin")
@@ -104,6 +107,7 @@ func (r *runner) addUser(ctx context.Context, name string, o *accountOptions) er
 	}
 	resp, err := r.client.Accounts().CreateAccount(ctx, &pb.CreateAccountRequest{
 		Mutation: r.newMutationOptions(), User: &pb.Account{DisplayName: name, DefaultProject: o.project}, Password: password,
+		SamePerson: o.isSamePerson, NeedsLogin: len(o.groups) > 0,
 	})
 	if err != nil {
 		return err

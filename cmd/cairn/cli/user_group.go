@@ -84,6 +84,9 @@ func (o *accountOptions) checkGroups(name string) error {
 			return err
 		}
 	}
+	if o.isSamePerson && o.project == "" {
+		return usagef("user %s: files belong to a project; add --project, such as --project default", name)
+	}
 	if len(o.groups) > 0 && o.project == "" {
 		return usagef("user %s: a group belongs to a project; add --project, such as --project default", name)
 	}

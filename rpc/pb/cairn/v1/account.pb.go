@@ -139,7 +139,12 @@ type CreateAccountRequest struct {
 	// The new user.
 	User *Account `protobuf:"bytes,2,opt,name=user,proto3" json:"user,omitempty"`
 	// At most 1024 bytes. If it is empty, the user cannot log in.
-	Password      string `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
+	Password string `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
+	// Gives the user the SMB files of an earlier user with that name in its default project. Without
+	// it, such a name is rejected.
+	SamePerson bool `protobuf:"varint,4,opt,name=same_person,json=samePerson,proto3" json:"same_person,omitempty"`
+	// Rejects a user who could not be in a group of its default project, such as for its name.
+	NeedsLogin    bool `protobuf:"varint,5,opt,name=needs_login,json=needsLogin,proto3" json:"needs_login,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -193,6 +198,20 @@ func (x *CreateAccountRequest) GetPassword() string {
 		return x.Password
 	}
 	return ""
+}
+
+func (x *CreateAccountRequest) GetSamePerson() bool {
+	if x != nil {
+		return x.SamePerson
+	}
+	return false
+}
+
+func (x *CreateAccountRequest) GetNeedsLogin() bool {
+	if x != nil {
+		return x.NeedsLogin
+	}
+	return false
 }
 
 // CreateAccountResponse holds the user.
@@ -1687,11 +1706,15 @@ const file_cairn_v1_account_proto_rawDesc = "" +
 	"\x0fdefault_project\x18\x05 \x01(\tR\x0edefaultProject\x12\x1a\n" +
 	"\bdisabled\x18\x06 \x01(\bR\bdisabled\x12!\n" +
 	"\fhas_password\x18\a \x01(\bR\vhasPassword\x12%\n" +
-	"\x05roles\x18\b \x03(\v2\x0f.cairn.v1.GrantR\x05roles\"\x8e\x01\n" +
+	"\x05roles\x18\b \x03(\v2\x0f.cairn.v1.GrantR\x05roles\"\xd0\x01\n" +
 	"\x14CreateAccountRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12%\n" +
 	"\x04user\x18\x02 \x01(\v2\x11.cairn.v1.AccountR\x04user\x12\x1f\n" +
-	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\">\n" +
+	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\x12\x1f\n" +
+	"\vsame_person\x18\x04 \x01(\bR\n" +
+	"samePerson\x12\x1f\n" +
+	"\vneeds_login\x18\x05 \x01(\bR\n" +
+	"needsLogin\">\n" +
 	"\x15CreateAccountResponse\x12%\n" +
 	"\x04user\x18\x01 \x01(\v2\x11.cairn.v1.AccountR\x04user\"K\n" +
 	"\x11GetAccountRequest\x12\x12\n" +
