@@ -27,8 +27,8 @@ func CheckUserGroup(group string) error {
 		return fmt.Errorf("group name %q: SMB group names are case-insensitive; use lowercase letters: %w", group, ErrInvalid)
 	}
 	// A client that looks up one of Windows' names gets its well-known SID, which may mean every user.
-	const reserved = "root cairn nobody none everyone builtin administrators users guests replicator " +
-		"dialup network batch interactive service local iusr proxy self restricted system"
+	const reserved = "root nobody none everyone builtin administrators users guests replicator " +
+		"dialup network batch interactive service local iusr proxy self restricted system cairn"
 	if slices.Contains(strings.Fields(reserved), group) {
 		return fmt.Errorf("group name %q: has a special meaning for SMB servers; use another one: %w", group, ErrInvalid)
 	}
