@@ -38,6 +38,11 @@ type savedNode struct {
 	Target    string      `json:"linktarget"`
 	RawTarget []byte      `json:"linktarget_raw"`
 	Subtree   string      `json:"subtree"`
+
+	Attributes []struct {
+		Name  string `json:"name"`
+		Value []byte `json:"value"`
+	} `json:"extended_attributes"`
 }
 
 func (n savedNode) toPB() *pb.SnapshotFile {
@@ -57,6 +62,7 @@ func (n savedNode) toPB() *pb.SnapshotFile {
 type savedTree struct {
 	repository  *Repository
 	id          string
+	backup      Backup
 	root        savedNode
 	targets     map[string]string // recorded link targets, by path
 	hasSubtrees bool              // see subtreeVersion
@@ -101,7 +107,8 @@ func (s *Store) openSavedTree(ctx context.Context, repository, id string) (*save
 	if err := t.repository.readOutput(ctx, func(out io.Reader) error { return json.NewDecoder(out).Decode(&snapshot) }, "cat", "snapshot", id); err != nil {
 		return nil, err
 	}
-	var b Backup
+	b := &t.backup
+	b.ID = id
 	if err := b.decodeTags(snapshot.Tags); err != nil {
 		return nil, err
 	}

@@ -87,17 +87,25 @@ func (t *savedTree) copyFile(ctx context.Context, to io.Writer, name string, siz
 }
 
 // writeArchive compresses the archive, because tar accepts a plain one that is cut off between two
-// files. It counts the entries, because "restic dump" stops at an unreadable directory, and exits with 0.
+// files.
 func (t *savedTree) writeArchive(ctx context.Context, to io.Writer, dir string, top savedNode) error {
-	want, err := t.countEntries(ctx, dir)
-	if err != nil {
-		return err
-	}
 	compressed, err := gzip.NewWriterLevel(to, gzip.BestSpeed)
 	if err != nil {
 		return err
 	}
-	a := &archiveCopier{to: tar.NewWriter(compressed), dir: dir, top: top.Name, targets: t.targets, special: make(map[string]bool)}
+	if err := t.writeTar(ctx, compressed, dir, top); err != nil {
+		return err
+	}
+	return compressed.Close()
+}
+
+// writeTar counts the entries, because "restic dump" stops at an unreadable directory, and exits with 0.
+func (t *savedTree) writeTar(ctx context.Context, to io.Writer, dir string, top savedNode) error {
+	want, err := t.countEntries(ctx, dir)
+	if err != nil {
+		return err
+	}
+	a := &archiveCopier{to: tar.NewWriter(to), dir: dir, top: top.Name, targets: t.targets, special: make(map[string]bool)}
 	err = t.readNodes(ctx, dir, func(n savedNode) {
 		if !isArchived(n.Type) {
 			a.special[n.Name] = true
@@ -116,10 +124,7 @@ func (t *savedTree) writeArchive(ctx context.Context, to io.Writer, dir string, 
 	if a.copied != want {
 		return fmt.Errorf("path %s: restic returned %d of its %d entries; try again, or choose another backup: %w", tree.Short("/"+dir), a.copied, want, cairn.ErrCorrupt)
 	}
-	if err := a.to.Close(); err != nil {
-		return err
-	}
-	return compressed.Close()
+	return a.to.Close()
 }
 
 func isArchived(nodeType string) bool {

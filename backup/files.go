@@ -110,16 +110,23 @@ func encodeRootMetadata(dir string) (string, error) {
 	return base64.RawURLEncoding.EncodeToString(text), err
 }
 
-// restoreRootMetadata applies the saved root metadata to dir, and syncs the file system to make the
-// restore durable.
-func (b *Backup) restoreRootMetadata(dir string, mapACL ACLMapper) error {
-	var saved rootMetadata
+func (b *Backup) decodeRootMetadata() (saved rootMetadata, _ error) {
 	text, err := base64.RawURLEncoding.DecodeString(b.rootMetadata)
 	if err == nil {
 		err = json.Unmarshal(text, &saved)
 	}
 	if err != nil {
-		return fmt.Errorf("backup %s: tag top: %w: %w", b.ID, err, cairn.ErrCorrupt)
+		return saved, fmt.Errorf("backup %s: tag top: %w: %w", b.ID, err, cairn.ErrCorrupt)
+	}
+	return saved, nil
+}
+
+// restoreRootMetadata applies the saved root metadata to dir, and syncs the file system to make the
+// restore durable.
+func (b *Backup) restoreRootMetadata(dir string, mapACL ACLMapper) error {
+	saved, err := b.decodeRootMetadata()
+	if err != nil {
+		return err
 	}
 	d, err := os.Open(dir)
 	if err != nil {

@@ -83,6 +83,8 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "snapshot show docs second"},
 		{role: projectMember, line: "snapshot files docs second"},
 		{role: projectMember, line: "snapshot download docs second missing -", code: exitNotFound},
+		{role: projectMember, line: "snapshot restore-files docs second plan", code: exitPrecondition}, // It is not an SMB or NFS share.
+		{role: projectMember, line: "share import docs /usr/share", code: exitPrecondition},
 		{role: projectMember, line: "snapshot allow docs second ip 127.0.0.1"},
 		{role: projectReader, line: "snapshot access docs second"},
 		{role: projectMember, line: "snapshot deny docs second ip 127.0.0.1"},
@@ -206,6 +208,7 @@ func commandCases() []commandCase {
 		{role: administrator, line: "backup list offsite docs"},
 		{role: administrator, line: "backup files offsite docs"},
 		{role: administrator, line: "backup download offsite docs / -"},
+		{role: administrator, line: "backup restore-files offsite docs plan", code: exitPrecondition},
 		{role: administrator, line: "backup resume offsite docs", code: exitPrecondition},
 		{role: administrator, line: "cluster backup-schedule never"},
 		{role: administrator, line: "cluster confirm-restore --yes"},

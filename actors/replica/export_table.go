@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -25,6 +26,8 @@ type exportTable struct {
 	// while it holds the lock alone.
 	exporting sync.RWMutex
 	isRetired atomic.Bool
+
+	writers exportWriters
 
 	mu          sync.Mutex
 	loadedAt    time.Time // When the exporter's list of exports was last read.
@@ -94,6 +97,9 @@ func (s *exportTable) replaceAll(all []drivers.ExportSpec, id cairn.ReplicaID) [
 	for _, spec := range all {
 		if !s.changed[spec.ID.Replica] {
 			table[spec.ID.Replica] = append(table[spec.ID.Replica], spec)
+			if !s.isLoaded { // The exports of the kernel's NFS server outlive a process.
+				s.writers.admit(spec)
+			}
 		}
 	}
 	for changed := range s.changed {
@@ -131,12 +137,16 @@ func (s *exportTable) export(ctx context.Context, spec drivers.ExportSpec) ([]ca
 	if s.isRetired.Load() {
 		return nil, fmt.Errorf("this node has stopped serving the protocol: %w", cairn.ErrUnavailable)
 	}
+	if err := s.writers.stopOutdated(ctx, spec); err != nil {
+		return nil, err
+	}
 	locations, err := s.exporter.Export(ctx, spec)
 	if err != nil {
 		s.invalidate()
 		return nil, err
 	}
 	s.setEntry(spec.ID, &spec)
+	s.writers.admit(spec)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.locations == nil {
@@ -154,7 +164,8 @@ func (s *exportTable) lastLocations(id drivers.ExportID) []cairn.ExportLocation 
 
 // unexport removes an export from the exporter and from the table.
 func (s *exportTable) unexport(ctx context.Context, id drivers.ExportID) error {
-	if err := s.exporter.Unexport(ctx, id); err != nil {
+	awaitWriters := s.writers.revoke(id) // A fence must not wait for them before it unexports.
+	if err := cmp.Or(s.exporter.Unexport(ctx, id), awaitWriters(ctx)); err != nil {
 		s.invalidate()
 		return err
 	}

@@ -95,13 +95,15 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // Close ends the streams in progress, so that the HTTP server can shut down.
 func (h *Handler) Close() { h.close() }
 
-// apiMethods returns the methods of the public API in order of name.
+// apiMethods returns the methods of the public API in order of name. A stream of requests needs gRPC.
 func apiMethods() (all []protoreflect.MethodDescriptor) {
 	protoregistry.GlobalFiles.RangeFilesByPackage("cairn.v1", func(file protoreflect.FileDescriptor) bool {
 		for i := range file.Services().Len() {
 			methods := file.Services().Get(i).Methods()
 			for j := range methods.Len() {
-				all = append(all, methods.Get(j))
+				if !methods.Get(j).IsStreamingClient() {
+					all = append(all, methods.Get(j))
+				}
 			}
 		}
 		return true
@@ -124,9 +126,6 @@ type route struct {
 }
 
 func newRoute(m protoreflect.MethodDescriptor) (r route, err error) {
-	if m.IsStreamingClient() {
-		return r, fmt.Errorf("takes a stream of requests: %w", cairn.ErrNotSupported)
-	}
 	r = route{MethodDescriptor: m, fullMethod: "/" + string(m.Parent().FullName()) + "/" + string(m.Name())}
 	if r.request, err = protoregistry.GlobalTypes.FindMessageByName(m.Input().FullName()); err != nil {
 		return r, err

@@ -34,6 +34,8 @@ type Files struct {
 	volumeMounts chan struct{}
 	// UseFiles mounts the snapshot of a share on a volume. It must be set if the node has such shares.
 	UseFiles func(ctx context.Context, id drivers.ExportID, use func(root string) error) error
+	// Shares must be set for imports and restores.
+	Shares ServedShares
 }
 
 // NewFiles returns the Files of the node self.

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tree"
+	"github.com/cairn-storage/cairn/internal/fileserver/filecopy"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -26,15 +26,6 @@ const (
 	// maxPageBytes ends a page with long link targets early, so that it fits into one message.
 	maxPageBytes = 2 << 20
 )
-
-// splitPath returns the components of a path below the root.
-func splitPath(path string) ([]string, error) {
-	names := slices.DeleteFunc(strings.Split(path, "/"), func(name string) bool { return name == "" || name == "." })
-	if slices.Contains(names, "..") || strings.Contains(path, "\x00") {
-		return nil, fmt.Errorf(`path %s: must not contain ".." or a NUL byte: %w`, tree.Short(path), cairn.ErrInvalid)
-	}
-	return names, nil
-}
 
 // pathError describes a failed access without the raw name, which may be invalid UTF-8.
 func pathError(path string, err error) error {
@@ -56,7 +47,7 @@ func pathError(path string, err error) error {
 
 // listDirectory returns the first limit entries whose names sort after the given one.
 func listDirectory(ctx context.Context, root *tree.Dir, path, after string, limit int) (*peerv1.ListFilesResponse, error) {
-	parts, err := splitPath(path)
+	parts, err := filecopy.SplitPath(path)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +130,7 @@ func describeEntry(dir *tree.Dir, name string) (*pb.SnapshotFile, error) {
 // openRegularFile checks the type before it opens the file, because merely opening a device can
 // have an effect. A snapshot does not change in between.
 func openRegularFile(root *tree.Dir, path string) (*os.File, *pb.SnapshotFile, error) {
-	parts, err := splitPath(path)
+	parts, err := filecopy.SplitPath(path)
 	if err != nil {
 		return nil, nil, err
 	}

@@ -69,20 +69,20 @@ func (r *recordingStream) RecvMsg(m any) error {
 	return err
 }
 
-// auditCall writes the audit entry for a change, a download or a denied call. It omits dry runs,
-// which change nothing, and forwarded calls, which the forwarding node records.
+// auditCall writes the audit entry for a change, a copy of files or a denied call. It omits dry
+// runs, which change nothing, and forwarded calls, which the forwarding node records.
 func (s *Server) auditCall(who *caller, method string, req any, err error) {
 	mutation := mutationOf(req)
-	isChange, isDownload := methods[method].isChange() && !mutation.GetDryRun(), methods[method].effect == dataRead
-	if !isChange && !isDownload && !isAuthError(err) || who.user == nil || who.forwarded {
+	isChange, isCopy := methods[method].isChange() && !mutation.GetDryRun(), methods[method].copiesFiles()
+	if !isChange && !isCopy && !isAuthError(err) || who.user == nil || who.forwarded {
 		return
 	}
 	e := audit.Entry{
 		User: who.claim.person(), Role: string(who.rights.highestRole()), Token: string(who.claim.token), Address: who.address, Via: who.via, Call: shortMethodName(method),
 		Request: mutation.GetToken(), Refused: err != nil && !isOutcomeUncertain(err),
 	}
-	if isDownload {
-		// A failed download may have delivered data, so the limit on rejections must not drop it.
+	if isCopy {
+		// A failed copy may have delivered data, so the limit on rejections must not drop it.
 		e.Refused = false
 	}
 	if message, ok := req.(proto.Message); ok {

@@ -39,9 +39,12 @@ const (
 	localChange
 	// dataRead methods are like localRead, but return the contents of files, so they are audited.
 	dataRead
+	// dataWrite methods are like dataRead, but write files. They change no replicated state.
+	dataWrite
 )
 
 func (e effect) isChange() bool     { return e == leaderChange || e == localChange }
+func (e effect) copiesFiles() bool  { return e == dataRead || e == dataWrite }
 func (e effect) runsOnLeader() bool { return e == leaderChange || e == leaderRead }
 
 // methodPolicy holds a method's required role, scope and effect.
@@ -78,6 +81,8 @@ var methods = map[string]methodPolicy{
 	pb.ShareService_AcceptShare_FullMethodName:       {cairn.UserMember, scopeProject, leaderChange},
 	pb.ShareService_ListOpenFiles_FullMethodName:     {cairn.UserMember, scopeProject, localRead},
 	pb.ShareService_CloseOpenFiles_FullMethodName:    {cairn.UserMember, scopeProject, localChange},
+	pb.ShareService_ImportFiles_FullMethodName:       {cairn.UserMember, scopeProject, dataWrite},
+	pb.ShareService_RestoreFiles_FullMethodName:      {cairn.UserMember, scopeProject, dataWrite},
 	pb.ShareService_CutOverShare_FullMethodName:      {cairn.UserOperator, scopeProject, leaderChange},
 
 	pb.VolumeService_AttachVolume_FullMethodName:    {cairn.UserMember, scopeProject, leaderChange},

@@ -232,6 +232,8 @@ type Storage struct {
 	QueryOpenFiles func(context.Context, cairn.NodeID, *peerv1.QueryOpenFilesRequest) (*peerv1.QueryOpenFilesResponse, error)
 	// Files reads the files of snapshots.
 	Files SnapshotFiles
+	// Copier writes files into shares.
+	Copier FileCopier
 	// Backups manages the backups in repositories outside the cluster.
 	Backups Backups
 	// MemberRepository names the repository in which members manage their own backups, or is "".
@@ -240,10 +242,10 @@ type Storage struct {
 
 // Server implements the API. Create one with New; the zero value is not usable.
 type Server struct {
-	cfg                    Config
-	timeouts               timeouts
-	passwords              *password.Checker
-	downloads, backupReads downloadSlots
+	cfg                            Config
+	timeouts                       timeouts
+	passwords                      *password.Checker
+	downloads, backupReads, copies downloadSlots
 	// addingRepository is a lock that a request can stop waiting for.
 	addingRepository chan struct{}
 	// stopping is closed by EndEventStreams.
@@ -299,7 +301,8 @@ func (s *Server) Register(g *grpc.Server) {
 }
 
 func (s *Server) registerServices(g grpc.ServiceRegistrar) {
-	pb.RegisterShareServiceServer(g, &shareService{Server: s})
+	backups := &backupService{Server: s, memberListings: make(chan struct{}, maxMemberListings)}
+	pb.RegisterShareServiceServer(g, &shareService{Server: s, backups: backups})
 	pb.RegisterVolumeServiceServer(g, &volumeService{Server: s})
 	pb.RegisterReplicaServiceServer(g, &replicaService{Server: s})
 	pb.RegisterSnapshotServiceServer(g, &snapshotService{Server: s})
@@ -309,7 +312,7 @@ func (s *Server) registerServices(g grpc.ServiceRegistrar) {
 	pb.RegisterNetworkServiceServer(g, &networkService{Server: s})
 	pb.RegisterSecurityServiceServiceServer(g, &securityService{Server: s})
 	pb.RegisterShareServerServiceServer(g, &shareServerService{Server: s})
-	pb.RegisterBackupServiceServer(g, &backupService{Server: s, memberListings: make(chan struct{}, maxMemberListings)})
+	pb.RegisterBackupServiceServer(g, backups)
 	pb.RegisterAccessServiceServer(g, &accessService{Server: s})
 	pb.RegisterAlertServiceServer(g, &alertService{Server: s})
 	pb.RegisterAnnotationServiceServer(g, &annotationService{Server: s})

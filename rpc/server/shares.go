@@ -15,6 +15,7 @@ import (
 type shareService struct {
 	pb.UnimplementedShareServiceServer
 	*Server
+	backups *backupService
 }
 
 // GetShare returns one share or volume.

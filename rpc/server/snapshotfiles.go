@@ -109,7 +109,7 @@ func runDownload(ctx context.Context, timeout time.Duration, download func(ctx c
 	case err := <-done:
 		return err
 	case <-stalled.C:
-		return fmt.Errorf("the download made no progress for %s: %w", timeout, cairn.ErrTimeout)
+		return fmt.Errorf("the transfer made no progress for %s: %w", timeout, cairn.ErrTimeout)
 	}
 }
 

@@ -39,7 +39,7 @@ BACKUP is SHARE@ID, as in cairn backup list, or SHARE@ and the start of its time
 
 func (a *App) newBackupCmd() *cobra.Command {
 	return a.newParentCommand("backup", "Backups of shares and volumes outside the cluster",
-		a.newBackupCreateCmd(), a.newBackupListCmd(), a.newBackupDeleteCmd(), a.newBackupRestoreCmd(), a.newBackupResumeCmd(), a.newBackupFilesCmd(), a.newBackupDownloadCmd(), a.newBackupScheduleCmd())
+		a.newBackupCreateCmd(), a.newBackupListCmd(), a.newBackupDeleteCmd(), a.newBackupRestoreCmd(), a.newBackupResumeCmd(), a.newBackupFilesCmd(), a.newBackupDownloadCmd(), a.newBackupRestoreFilesCmd(), a.newBackupScheduleCmd())
 }
 
 // withCopyTimeout applies maxCopyDuration to a call that reads or writes a whole share, unless ctx

@@ -76,6 +76,16 @@ func (p *progress) setState(state string) {
 	}
 }
 
+// printAbove prints a line that stays.
+func (p *progress) printAbove(line string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.style == progressLive {
+		line = clearLine + line
+	}
+	fmt.Fprintln(p.out, line)
+}
+
 func (p *progress) redraw() {
 	if p.last != "" {
 		fmt.Fprint(p.out, clearLine+p.formatLine())

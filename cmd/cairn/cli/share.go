@@ -79,7 +79,7 @@ func (a *App) newShareCmd() *cobra.Command {
 	return a.newParentCommand("share", "File shares",
 		a.newShareCreateCmd(n), a.newShareListCmd(n), a.newShareShowCmd(n), a.newShareDeleteCmd(n), a.newShareRestoreCmd(n), a.newShareExtendCmd(n), a.newShareShrinkCmd(), a.newShareRevertCmd(n),
 		a.newShareRenameCmd(n), a.newSharePromoteCmd(fileShares), a.newShareScrubCmd(), a.newShareMoveCmd(n), a.newShareSetCmd(n), a.newShareSetAddressCmd(fileShares), a.newShareTransferCmd(n), a.newShareAcceptCmd(n), a.newShareManageCmd(n), a.newShareUnmanageCmd(n),
-		a.newShareOpenFilesCmd(), a.newShareCloseFilesCmd())
+		a.newShareOpenFilesCmd(), a.newShareCloseFilesCmd(), a.newShareImportCmd())
 }
 
 // shareArg is the argument that names an existing share.

@@ -49,7 +49,7 @@ const snapshotArgsHelp = "Name the snapshot by share and name, or by one argumen
 func (a *App) newSnapshotCmd() *cobra.Command {
 	return a.newParentCommand("snapshot", "Snapshots of shares and volumes",
 		a.newSnapshotCreateCmd(), a.newSnapshotListCmd(), a.newSnapshotShowCmd(), a.newSnapshotDeleteCmd(),
-		a.newSnapshotFilesCmd(), a.newSnapshotDownloadCmd(), a.newSnapshotAttachCmd(), a.newSnapshotDetachCmd(), a.newSnapshotAttachmentsCmd(),
+		a.newSnapshotFilesCmd(), a.newSnapshotDownloadCmd(), a.newSnapshotRestoreFilesCmd(), a.newSnapshotAttachCmd(), a.newSnapshotDetachCmd(), a.newSnapshotAttachmentsCmd(),
 		a.newSnapshotAllowCmd(), a.newSnapshotDenyCmd(), a.newSnapshotAccessCmd(), a.newSnapshotManageCmd(), a.newSnapshotUnmanageCmd(), a.newSnapshotPruneCmd())
 }
 

@@ -227,6 +227,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	snapshotFiles := peer.NewFiles(nil, n.member, n.member, self)
 	snapshotFiles.FindPool = n.pools.Find
 	storage.Files, snapshotFiles.UseFiles = snapshotFiles, n.actor.UseFiles
+	storage.Copier, snapshotFiles.Shares = snapshotFiles, servedShares{n}
 	limits, config := &admission.FrontEnds{}, n.core.APIConfig()
 	config.Storage, config.Neutron, config.Settings, config.ListClients = storage, neutron, settingsAPI{n}, n.listClients
 	config.Proof.Login = func(user, serial string) (string, time.Time, error) {

@@ -18,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 const (
@@ -172,7 +173,7 @@ func limitUnaryCall(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handl
 
 func limitStreamReceiveTime(srv any, stream grpc.ServerStream, _ *grpc.StreamServerInfo, handler grpc.StreamHandler) error {
 	if call, ok := stream.Context().Value(userCallKey{}).(userCall); ok {
-		stream = timedStream{stream, call.timer}
+		stream = timedStream{stream, call.timer, call.conn.user}
 	}
 	return handler(srv, stream)
 }
@@ -180,11 +181,19 @@ func limitStreamReceiveTime(srv any, stream grpc.ServerStream, _ *grpc.StreamSer
 type timedStream struct {
 	grpc.ServerStream
 	timer *time.Timer
+	user  *user
 }
 
-// RecvMsg implements grpc.ServerStream.
+// RecvMsg implements grpc.ServerStream. The data of an import is no longer buffered once its handler
+// has received it, so it does not count against the user's rate.
 func (s timedStream) RecvMsg(m any) error {
 	s.timer.Reset(receiveTimeout)
 	defer s.timer.Stop()
-	return s.ServerStream.RecvMsg(m)
+	err := s.ServerStream.RecvMsg(m)
+	if request, ok := m.(*pb.ImportFilesRequest); ok && err == nil {
+		for _, part := range request.GetParts() {
+			s.user.rate.ReserveN(time.Now(), -len(part.GetData()))
+		}
+	}
+	return err
 }

@@ -4665,7 +4665,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\"\xc4\x11\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\xc4\x11\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -5100,7 +5100,7 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\vReservation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x1a\n" +
-	"\bconsumer\x18\x03 \x01(\tR\bconsumer2\xb1\f\n" +
+	"\bconsumer\x18\x03 \x01(\tR\bconsumer2\xd2\r\n" +
 	"\fShareService\x12J\n" +
 	"\vCreateShare\x12\x1c.cairn.v1.CreateShareRequest\x1a\x1d.cairn.v1.CreateShareResponse\x12M\n" +
 	"\fCreateShares\x12\x1d.cairn.v1.CreateSharesRequest\x1a\x1e.cairn.v1.CreateSharesResponse\x12b\n" +
@@ -5123,7 +5123,9 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\vAcceptShare\x12\x1c.cairn.v1.AcceptShareRequest\x1a\x1d.cairn.v1.AcceptShareResponse\x12M\n" +
 	"\fCutOverShare\x12\x1d.cairn.v1.CutOverShareRequest\x1a\x1e.cairn.v1.CutOverShareResponse\x12P\n" +
 	"\rListOpenFiles\x12\x1e.cairn.v1.ListOpenFilesRequest\x1a\x1f.cairn.v1.ListOpenFilesResponse\x12S\n" +
-	"\x0eCloseOpenFiles\x12\x1f.cairn.v1.CloseOpenFilesRequest\x1a .cairn.v1.CloseOpenFilesResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1P\x01b\x06proto3"
+	"\x0eCloseOpenFiles\x12\x1f.cairn.v1.CloseOpenFilesRequest\x1a .cairn.v1.CloseOpenFilesResponse\x12N\n" +
+	"\vImportFiles\x12\x1c.cairn.v1.ImportFilesRequest\x1a\x1d.cairn.v1.ImportFilesResponse(\x010\x01\x12O\n" +
+	"\fRestoreFiles\x12\x1d.cairn.v1.RestoreFilesRequest\x1a\x1e.cairn.v1.RestoreFilesResponse0\x01B8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1P\x01b\x06proto3"
 
 var (
 	file_cairn_v1_share_proto_rawDescOnce sync.Once
@@ -5205,6 +5207,10 @@ var file_cairn_v1_share_proto_goTypes = []any{
 	(*Mutation)(nil),                    // 63: cairn.v1.Mutation
 	(*Read)(nil),                        // 64: cairn.v1.Read
 	(*NewPassword)(nil),                 // 65: cairn.v1.NewPassword
+	(*ImportFilesRequest)(nil),          // 66: cairn.v1.ImportFilesRequest
+	(*RestoreFilesRequest)(nil),         // 67: cairn.v1.RestoreFilesRequest
+	(*ImportFilesResponse)(nil),         // 68: cairn.v1.ImportFilesResponse
+	(*RestoreFilesResponse)(nil),        // 69: cairn.v1.RestoreFilesResponse
 }
 var file_cairn_v1_share_proto_depIdxs = []int32{
 	56, // 0: cairn.v1.Share.fault:type_name -> cairn.v1.Fault
@@ -5303,28 +5309,32 @@ var file_cairn_v1_share_proto_depIdxs = []int32{
 	42, // 93: cairn.v1.ShareService.CutOverShare:input_type -> cairn.v1.CutOverShareRequest
 	24, // 94: cairn.v1.ShareService.ListOpenFiles:input_type -> cairn.v1.ListOpenFilesRequest
 	26, // 95: cairn.v1.ShareService.CloseOpenFiles:input_type -> cairn.v1.CloseOpenFilesRequest
-	6,  // 96: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
-	45, // 97: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
-	8,  // 98: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
-	10, // 99: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
-	12, // 100: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
-	14, // 101: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
-	16, // 102: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
-	18, // 103: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
-	20, // 104: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
-	22, // 105: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
-	29, // 106: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
-	31, // 107: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
-	33, // 108: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
-	35, // 109: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
-	37, // 110: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
-	39, // 111: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
-	41, // 112: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
-	43, // 113: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
-	25, // 114: cairn.v1.ShareService.ListOpenFiles:output_type -> cairn.v1.ListOpenFilesResponse
-	27, // 115: cairn.v1.ShareService.CloseOpenFiles:output_type -> cairn.v1.CloseOpenFilesResponse
-	96, // [96:116] is the sub-list for method output_type
-	76, // [76:96] is the sub-list for method input_type
+	66, // 96: cairn.v1.ShareService.ImportFiles:input_type -> cairn.v1.ImportFilesRequest
+	67, // 97: cairn.v1.ShareService.RestoreFiles:input_type -> cairn.v1.RestoreFilesRequest
+	6,  // 98: cairn.v1.ShareService.CreateShare:output_type -> cairn.v1.CreateShareResponse
+	45, // 99: cairn.v1.ShareService.CreateShares:output_type -> cairn.v1.CreateSharesResponse
+	8,  // 100: cairn.v1.ShareService.RecordUnplacedShare:output_type -> cairn.v1.RecordUnplacedShareResponse
+	10, // 101: cairn.v1.ShareService.GetShare:output_type -> cairn.v1.GetShareResponse
+	12, // 102: cairn.v1.ShareService.ListShares:output_type -> cairn.v1.ListSharesResponse
+	14, // 103: cairn.v1.ShareService.DeleteShare:output_type -> cairn.v1.DeleteShareResponse
+	16, // 104: cairn.v1.ShareService.RestoreShare:output_type -> cairn.v1.RestoreShareResponse
+	18, // 105: cairn.v1.ShareService.ResizeShare:output_type -> cairn.v1.ResizeShareResponse
+	20, // 106: cairn.v1.ShareService.RevertShare:output_type -> cairn.v1.RevertShareResponse
+	22, // 107: cairn.v1.ShareService.UpdateShare:output_type -> cairn.v1.UpdateShareResponse
+	29, // 108: cairn.v1.ShareService.SetServiceAddress:output_type -> cairn.v1.SetServiceAddressResponse
+	31, // 109: cairn.v1.ShareService.ManageShare:output_type -> cairn.v1.ManageShareResponse
+	33, // 110: cairn.v1.ShareService.UnmanageShare:output_type -> cairn.v1.UnmanageShareResponse
+	35, // 111: cairn.v1.ShareService.MoveShare:output_type -> cairn.v1.MoveShareResponse
+	37, // 112: cairn.v1.ShareService.RetypeShare:output_type -> cairn.v1.RetypeShareResponse
+	39, // 113: cairn.v1.ShareService.OfferShare:output_type -> cairn.v1.OfferShareResponse
+	41, // 114: cairn.v1.ShareService.AcceptShare:output_type -> cairn.v1.AcceptShareResponse
+	43, // 115: cairn.v1.ShareService.CutOverShare:output_type -> cairn.v1.CutOverShareResponse
+	25, // 116: cairn.v1.ShareService.ListOpenFiles:output_type -> cairn.v1.ListOpenFilesResponse
+	27, // 117: cairn.v1.ShareService.CloseOpenFiles:output_type -> cairn.v1.CloseOpenFilesResponse
+	68, // 118: cairn.v1.ShareService.ImportFiles:output_type -> cairn.v1.ImportFilesResponse
+	69, // 119: cairn.v1.ShareService.RestoreFiles:output_type -> cairn.v1.RestoreFilesResponse
+	98, // [98:120] is the sub-list for method output_type
+	76, // [76:98] is the sub-list for method input_type
 	76, // [76:76] is the sub-list for extension type_name
 	76, // [76:76] is the sub-list for extension extendee
 	0,  // [0:76] is the sub-list for field type_name
@@ -5337,6 +5347,7 @@ func file_cairn_v1_share_proto_init() {
 	}
 	file_cairn_v1_access_proto_init()
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_filecopy_proto_init()
 	file_cairn_v1_share_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[3].OneofWrappers = []any{}
 	file_cairn_v1_share_proto_msgTypes[5].OneofWrappers = []any{}

@@ -39,6 +39,8 @@ const (
 	ShareService_CutOverShare_FullMethodName        = "/cairn.v1.ShareService/CutOverShare"
 	ShareService_ListOpenFiles_FullMethodName       = "/cairn.v1.ShareService/ListOpenFiles"
 	ShareService_CloseOpenFiles_FullMethodName      = "/cairn.v1.ShareService/CloseOpenFiles"
+	ShareService_ImportFiles_FullMethodName         = "/cairn.v1.ShareService/ImportFiles"
+	ShareService_RestoreFiles_FullMethodName        = "/cairn.v1.ShareService/RestoreFiles"
 )
 
 // ShareServiceClient is the client API for ShareService service.
@@ -104,6 +106,11 @@ type ShareServiceClient interface {
 	ListOpenFiles(ctx context.Context, in *ListOpenFilesRequest, opts ...grpc.CallOption) (*ListOpenFilesResponse, error)
 	// CloseOpenFiles closes such files, and releases their locks. Their users lose unsaved changes.
 	CloseOpenFiles(ctx context.Context, in *CloseOpenFilesRequest, opts ...grpc.CallOption) (*CloseOpenFilesResponse, error)
+	// ImportFiles copies a client's directory tree into a served share. Every call is audited.
+	ImportFiles(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ImportFilesRequest, ImportFilesResponse], error)
+	// RestoreFiles copies a file or directory from a snapshot or a backup into a served share, with
+	// its owners and access lists. Every call is audited.
+	RestoreFiles(ctx context.Context, in *RestoreFilesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreFilesResponse], error)
 }
 
 type shareServiceClient struct {
@@ -314,6 +321,38 @@ func (c *shareServiceClient) CloseOpenFiles(ctx context.Context, in *CloseOpenFi
 	return out, nil
 }
 
+func (c *shareServiceClient) ImportFiles(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ImportFilesRequest, ImportFilesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &ShareService_ServiceDesc.Streams[0], ShareService_ImportFiles_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ImportFilesRequest, ImportFilesResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ShareService_ImportFilesClient = grpc.BidiStreamingClient[ImportFilesRequest, ImportFilesResponse]
+
+func (c *shareServiceClient) RestoreFiles(ctx context.Context, in *RestoreFilesRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreFilesResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &ShareService_ServiceDesc.Streams[1], ShareService_RestoreFiles_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RestoreFilesRequest, RestoreFilesResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ShareService_RestoreFilesClient = grpc.ServerStreamingClient[RestoreFilesResponse]
+
 // ShareServiceServer is the server API for ShareService service.
 // All implementations must embed UnimplementedShareServiceServer
 // for forward compatibility.
@@ -377,6 +416,11 @@ type ShareServiceServer interface {
 	ListOpenFiles(context.Context, *ListOpenFilesRequest) (*ListOpenFilesResponse, error)
 	// CloseOpenFiles closes such files, and releases their locks. Their users lose unsaved changes.
 	CloseOpenFiles(context.Context, *CloseOpenFilesRequest) (*CloseOpenFilesResponse, error)
+	// ImportFiles copies a client's directory tree into a served share. Every call is audited.
+	ImportFiles(grpc.BidiStreamingServer[ImportFilesRequest, ImportFilesResponse]) error
+	// RestoreFiles copies a file or directory from a snapshot or a backup into a served share, with
+	// its owners and access lists. Every call is audited.
+	RestoreFiles(*RestoreFilesRequest, grpc.ServerStreamingServer[RestoreFilesResponse]) error
 	mustEmbedUnimplementedShareServiceServer()
 }
 
@@ -446,6 +490,12 @@ func (UnimplementedShareServiceServer) ListOpenFiles(context.Context, *ListOpenF
 }
 func (UnimplementedShareServiceServer) CloseOpenFiles(context.Context, *CloseOpenFilesRequest) (*CloseOpenFilesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CloseOpenFiles not implemented")
+}
+func (UnimplementedShareServiceServer) ImportFiles(grpc.BidiStreamingServer[ImportFilesRequest, ImportFilesResponse]) error {
+	return status.Error(codes.Unimplemented, "method ImportFiles not implemented")
+}
+func (UnimplementedShareServiceServer) RestoreFiles(*RestoreFilesRequest, grpc.ServerStreamingServer[RestoreFilesResponse]) error {
+	return status.Error(codes.Unimplemented, "method RestoreFiles not implemented")
 }
 func (UnimplementedShareServiceServer) mustEmbedUnimplementedShareServiceServer() {}
 func (UnimplementedShareServiceServer) testEmbeddedByValue()                      {}
@@ -828,6 +878,24 @@ func _ShareService_CloseOpenFiles_Handler(srv interface{}, ctx context.Context, 
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ShareService_ImportFiles_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(ShareServiceServer).ImportFiles(&grpc.GenericServerStream[ImportFilesRequest, ImportFilesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ShareService_ImportFilesServer = grpc.BidiStreamingServer[ImportFilesRequest, ImportFilesResponse]
+
+func _ShareService_RestoreFiles_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RestoreFilesRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(ShareServiceServer).RestoreFiles(m, &grpc.GenericServerStream[RestoreFilesRequest, RestoreFilesResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type ShareService_RestoreFilesServer = grpc.ServerStreamingServer[RestoreFilesResponse]
+
 // ShareService_ServiceDesc is the grpc.ServiceDesc for ShareService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -916,6 +984,18 @@ var ShareService_ServiceDesc = grpc.ServiceDesc{
 			Handler:    _ShareService_CloseOpenFiles_Handler,
 		},
 	},
-	Streams:  []grpc.StreamDesc{},
+	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "ImportFiles",
+			Handler:       _ShareService_ImportFiles_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "RestoreFiles",
+			Handler:       _ShareService_RestoreFiles_Handler,
+			ServerStreams: true,
+		},
+	},
 	Metadata: "cairn/v1/share.proto",
 }

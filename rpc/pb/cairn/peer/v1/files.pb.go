@@ -291,11 +291,191 @@ func (x *ReadFileResponse) GetPart() *v1.ReadSnapshotFileResponse {
 	return nil
 }
 
+// ImportRequest is a user's request, in which the share is an ID.
+type ImportRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Request       *v1.ImportFilesRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportRequest) Reset() {
+	*x = ImportRequest{}
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportRequest) ProtoMessage() {}
+
+func (x *ImportRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportRequest.ProtoReflect.Descriptor instead.
+func (*ImportRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_files_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ImportRequest) GetRequest() *v1.ImportFilesRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+// ImportResponse is the response for that user.
+type ImportResponse struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Response      *v1.ImportFilesResponse `protobuf:"bytes,1,opt,name=response,proto3" json:"response,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ImportResponse) Reset() {
+	*x = ImportResponse{}
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ImportResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ImportResponse) ProtoMessage() {}
+
+func (x *ImportResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ImportResponse.ProtoReflect.Descriptor instead.
+func (*ImportResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_files_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *ImportResponse) GetResponse() *v1.ImportFilesResponse {
+	if x != nil {
+		return x.Response
+	}
+	return nil
+}
+
+// RestoreRequest is a user's request, in which the share and the snapshot are IDs.
+type RestoreRequest struct {
+	state         protoimpl.MessageState  `protogen:"open.v1"`
+	Request       *v1.RestoreFilesRequest `protobuf:"bytes,1,opt,name=request,proto3" json:"request,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreRequest) Reset() {
+	*x = RestoreRequest{}
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreRequest) ProtoMessage() {}
+
+func (x *RestoreRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreRequest.ProtoReflect.Descriptor instead.
+func (*RestoreRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_files_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RestoreRequest) GetRequest() *v1.RestoreFilesRequest {
+	if x != nil {
+		return x.Request
+	}
+	return nil
+}
+
+// RestoreResponse reports progress.
+type RestoreResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Report        *v1.CopyReport         `protobuf:"bytes,1,opt,name=report,proto3" json:"report,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestoreResponse) Reset() {
+	*x = RestoreResponse{}
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestoreResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestoreResponse) ProtoMessage() {}
+
+func (x *RestoreResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_files_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestoreResponse.ProtoReflect.Descriptor instead.
+func (*RestoreResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_files_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RestoreResponse) GetReport() *v1.CopyReport {
+	if x != nil {
+		return x.Report
+	}
+	return nil
+}
+
 var File_cairn_peer_v1_files_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_files_proto_rawDesc = "" +
 	"\n" +
-	"\x19cairn/peer/v1/files.proto\x12\rcairn.peer.v1\x1a\x17cairn/v1/snapshot.proto\"X\n" +
+	"\x19cairn/peer/v1/files.proto\x12\rcairn.peer.v1\x1a\x17cairn/v1/filecopy.proto\x1a\x17cairn/v1/snapshot.proto\"X\n" +
 	"\fFileLocation\x12\x18\n" +
 	"\areplica\x18\x01 \x01(\tR\areplica\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x12\n" +
@@ -310,10 +490,20 @@ const file_cairn_peer_v1_files_proto_rawDesc = "" +
 	"\x0fReadFileRequest\x127\n" +
 	"\blocation\x18\x01 \x01(\v2\x1b.cairn.peer.v1.FileLocationR\blocation\"J\n" +
 	"\x10ReadFileResponse\x126\n" +
-	"\x04part\x18\x01 \x01(\v2\".cairn.v1.ReadSnapshotFileResponseR\x04part2\xac\x01\n" +
+	"\x04part\x18\x01 \x01(\v2\".cairn.v1.ReadSnapshotFileResponseR\x04part\"G\n" +
+	"\rImportRequest\x126\n" +
+	"\arequest\x18\x01 \x01(\v2\x1c.cairn.v1.ImportFilesRequestR\arequest\"K\n" +
+	"\x0eImportResponse\x129\n" +
+	"\bresponse\x18\x01 \x01(\v2\x1d.cairn.v1.ImportFilesResponseR\bresponse\"I\n" +
+	"\x0eRestoreRequest\x127\n" +
+	"\arequest\x18\x01 \x01(\v2\x1d.cairn.v1.RestoreFilesRequestR\arequest\"?\n" +
+	"\x0fRestoreResponse\x12,\n" +
+	"\x06report\x18\x01 \x01(\v2\x14.cairn.v1.CopyReportR\x06report2\xc3\x02\n" +
 	"\vFileService\x12N\n" +
 	"\tListFiles\x12\x1f.cairn.peer.v1.ListFilesRequest\x1a .cairn.peer.v1.ListFilesResponse\x12M\n" +
-	"\bReadFile\x12\x1e.cairn.peer.v1.ReadFileRequest\x1a\x1f.cairn.peer.v1.ReadFileResponse0\x01B<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
+	"\bReadFile\x12\x1e.cairn.peer.v1.ReadFileRequest\x1a\x1f.cairn.peer.v1.ReadFileResponse0\x01\x12I\n" +
+	"\x06Import\x12\x1c.cairn.peer.v1.ImportRequest\x1a\x1d.cairn.peer.v1.ImportResponse(\x010\x01\x12J\n" +
+	"\aRestore\x12\x1d.cairn.peer.v1.RestoreRequest\x1a\x1e.cairn.peer.v1.RestoreResponse0\x01B<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_cairn_peer_v1_files_proto_rawDescOnce sync.Once
@@ -327,30 +517,46 @@ func file_cairn_peer_v1_files_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_files_proto_rawDescData
 }
 
-var file_cairn_peer_v1_files_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
+var file_cairn_peer_v1_files_proto_msgTypes = make([]protoimpl.MessageInfo, 9)
 var file_cairn_peer_v1_files_proto_goTypes = []any{
 	(*FileLocation)(nil),                // 0: cairn.peer.v1.FileLocation
 	(*ListFilesRequest)(nil),            // 1: cairn.peer.v1.ListFilesRequest
 	(*ListFilesResponse)(nil),           // 2: cairn.peer.v1.ListFilesResponse
 	(*ReadFileRequest)(nil),             // 3: cairn.peer.v1.ReadFileRequest
 	(*ReadFileResponse)(nil),            // 4: cairn.peer.v1.ReadFileResponse
-	(*v1.SnapshotFile)(nil),             // 5: cairn.v1.SnapshotFile
-	(*v1.ReadSnapshotFileResponse)(nil), // 6: cairn.v1.ReadSnapshotFileResponse
+	(*ImportRequest)(nil),               // 5: cairn.peer.v1.ImportRequest
+	(*ImportResponse)(nil),              // 6: cairn.peer.v1.ImportResponse
+	(*RestoreRequest)(nil),              // 7: cairn.peer.v1.RestoreRequest
+	(*RestoreResponse)(nil),             // 8: cairn.peer.v1.RestoreResponse
+	(*v1.SnapshotFile)(nil),             // 9: cairn.v1.SnapshotFile
+	(*v1.ReadSnapshotFileResponse)(nil), // 10: cairn.v1.ReadSnapshotFileResponse
+	(*v1.ImportFilesRequest)(nil),       // 11: cairn.v1.ImportFilesRequest
+	(*v1.ImportFilesResponse)(nil),      // 12: cairn.v1.ImportFilesResponse
+	(*v1.RestoreFilesRequest)(nil),      // 13: cairn.v1.RestoreFilesRequest
+	(*v1.CopyReport)(nil),               // 14: cairn.v1.CopyReport
 }
 var file_cairn_peer_v1_files_proto_depIdxs = []int32{
-	0, // 0: cairn.peer.v1.ListFilesRequest.location:type_name -> cairn.peer.v1.FileLocation
-	5, // 1: cairn.peer.v1.ListFilesResponse.files:type_name -> cairn.v1.SnapshotFile
-	0, // 2: cairn.peer.v1.ReadFileRequest.location:type_name -> cairn.peer.v1.FileLocation
-	6, // 3: cairn.peer.v1.ReadFileResponse.part:type_name -> cairn.v1.ReadSnapshotFileResponse
-	1, // 4: cairn.peer.v1.FileService.ListFiles:input_type -> cairn.peer.v1.ListFilesRequest
-	3, // 5: cairn.peer.v1.FileService.ReadFile:input_type -> cairn.peer.v1.ReadFileRequest
-	2, // 6: cairn.peer.v1.FileService.ListFiles:output_type -> cairn.peer.v1.ListFilesResponse
-	4, // 7: cairn.peer.v1.FileService.ReadFile:output_type -> cairn.peer.v1.ReadFileResponse
-	6, // [6:8] is the sub-list for method output_type
-	4, // [4:6] is the sub-list for method input_type
-	4, // [4:4] is the sub-list for extension type_name
-	4, // [4:4] is the sub-list for extension extendee
-	0, // [0:4] is the sub-list for field type_name
+	0,  // 0: cairn.peer.v1.ListFilesRequest.location:type_name -> cairn.peer.v1.FileLocation
+	9,  // 1: cairn.peer.v1.ListFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	0,  // 2: cairn.peer.v1.ReadFileRequest.location:type_name -> cairn.peer.v1.FileLocation
+	10, // 3: cairn.peer.v1.ReadFileResponse.part:type_name -> cairn.v1.ReadSnapshotFileResponse
+	11, // 4: cairn.peer.v1.ImportRequest.request:type_name -> cairn.v1.ImportFilesRequest
+	12, // 5: cairn.peer.v1.ImportResponse.response:type_name -> cairn.v1.ImportFilesResponse
+	13, // 6: cairn.peer.v1.RestoreRequest.request:type_name -> cairn.v1.RestoreFilesRequest
+	14, // 7: cairn.peer.v1.RestoreResponse.report:type_name -> cairn.v1.CopyReport
+	1,  // 8: cairn.peer.v1.FileService.ListFiles:input_type -> cairn.peer.v1.ListFilesRequest
+	3,  // 9: cairn.peer.v1.FileService.ReadFile:input_type -> cairn.peer.v1.ReadFileRequest
+	5,  // 10: cairn.peer.v1.FileService.Import:input_type -> cairn.peer.v1.ImportRequest
+	7,  // 11: cairn.peer.v1.FileService.Restore:input_type -> cairn.peer.v1.RestoreRequest
+	2,  // 12: cairn.peer.v1.FileService.ListFiles:output_type -> cairn.peer.v1.ListFilesResponse
+	4,  // 13: cairn.peer.v1.FileService.ReadFile:output_type -> cairn.peer.v1.ReadFileResponse
+	6,  // 14: cairn.peer.v1.FileService.Import:output_type -> cairn.peer.v1.ImportResponse
+	8,  // 15: cairn.peer.v1.FileService.Restore:output_type -> cairn.peer.v1.RestoreResponse
+	12, // [12:16] is the sub-list for method output_type
+	8,  // [8:12] is the sub-list for method input_type
+	8,  // [8:8] is the sub-list for extension type_name
+	8,  // [8:8] is the sub-list for extension extendee
+	0,  // [0:8] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_files_proto_init() }
@@ -364,7 +570,7 @@ func file_cairn_peer_v1_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_files_proto_rawDesc), len(file_cairn_peer_v1_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   5,
+			NumMessages:   9,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

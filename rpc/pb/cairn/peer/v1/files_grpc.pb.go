@@ -21,18 +21,25 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	FileService_ListFiles_FullMethodName = "/cairn.peer.v1.FileService/ListFiles"
 	FileService_ReadFile_FullMethodName  = "/cairn.peer.v1.FileService/ReadFile"
+	FileService_Import_FullMethodName    = "/cairn.peer.v1.FileService/Import"
+	FileService_Restore_FullMethodName   = "/cairn.peer.v1.FileService/Restore"
 )
 
 // FileServiceClient is the client API for FileService service.
 //
 // For semantics around ctx use and closing/ending streaming RPCs, please refer to https://pkg.go.dev/google.golang.org/grpc/?tab=doc#ClientConn.NewStream.
 //
-// FileService reads the files of snapshots in a node's pools. Only nodes may call it.
+// FileService reads the files of snapshots in a node's pools, and copies files into its shares.
+// Only nodes may call it.
 type FileServiceClient interface {
 	// ListFiles returns a page of a directory.
 	ListFiles(ctx context.Context, in *ListFilesRequest, opts ...grpc.CallOption) (*ListFilesResponse, error)
 	// ReadFile streams a regular file.
 	ReadFile(ctx context.Context, in *ReadFileRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadFileResponse], error)
+	// Import executes ShareService.ImportFiles on the node of the active replica.
+	Import(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ImportRequest, ImportResponse], error)
+	// Restore does the same for ShareService.RestoreFiles.
+	Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreResponse], error)
 }
 
 type fileServiceClient struct {
@@ -72,16 +79,53 @@ func (c *fileServiceClient) ReadFile(ctx context.Context, in *ReadFileRequest, o
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type FileService_ReadFileClient = grpc.ServerStreamingClient[ReadFileResponse]
 
+func (c *fileServiceClient) Import(ctx context.Context, opts ...grpc.CallOption) (grpc.BidiStreamingClient[ImportRequest, ImportResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &FileService_ServiceDesc.Streams[1], FileService_Import_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ImportRequest, ImportResponse]{ClientStream: stream}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type FileService_ImportClient = grpc.BidiStreamingClient[ImportRequest, ImportResponse]
+
+func (c *fileServiceClient) Restore(ctx context.Context, in *RestoreRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[RestoreResponse], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &FileService_ServiceDesc.Streams[2], FileService_Restore_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[RestoreRequest, RestoreResponse]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type FileService_RestoreClient = grpc.ServerStreamingClient[RestoreResponse]
+
 // FileServiceServer is the server API for FileService service.
 // All implementations must embed UnimplementedFileServiceServer
 // for forward compatibility.
 //
-// FileService reads the files of snapshots in a node's pools. Only nodes may call it.
+// FileService reads the files of snapshots in a node's pools, and copies files into its shares.
+// Only nodes may call it.
 type FileServiceServer interface {
 	// ListFiles returns a page of a directory.
 	ListFiles(context.Context, *ListFilesRequest) (*ListFilesResponse, error)
 	// ReadFile streams a regular file.
 	ReadFile(*ReadFileRequest, grpc.ServerStreamingServer[ReadFileResponse]) error
+	// Import executes ShareService.ImportFiles on the node of the active replica.
+	Import(grpc.BidiStreamingServer[ImportRequest, ImportResponse]) error
+	// Restore does the same for ShareService.RestoreFiles.
+	Restore(*RestoreRequest, grpc.ServerStreamingServer[RestoreResponse]) error
 	mustEmbedUnimplementedFileServiceServer()
 }
 
@@ -97,6 +141,12 @@ func (UnimplementedFileServiceServer) ListFiles(context.Context, *ListFilesReque
 }
 func (UnimplementedFileServiceServer) ReadFile(*ReadFileRequest, grpc.ServerStreamingServer[ReadFileResponse]) error {
 	return status.Error(codes.Unimplemented, "method ReadFile not implemented")
+}
+func (UnimplementedFileServiceServer) Import(grpc.BidiStreamingServer[ImportRequest, ImportResponse]) error {
+	return status.Error(codes.Unimplemented, "method Import not implemented")
+}
+func (UnimplementedFileServiceServer) Restore(*RestoreRequest, grpc.ServerStreamingServer[RestoreResponse]) error {
+	return status.Error(codes.Unimplemented, "method Restore not implemented")
 }
 func (UnimplementedFileServiceServer) mustEmbedUnimplementedFileServiceServer() {}
 func (UnimplementedFileServiceServer) testEmbeddedByValue()                     {}
@@ -148,6 +198,24 @@ func _FileService_ReadFile_Handler(srv interface{}, stream grpc.ServerStream) er
 // This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
 type FileService_ReadFileServer = grpc.ServerStreamingServer[ReadFileResponse]
 
+func _FileService_Import_Handler(srv interface{}, stream grpc.ServerStream) error {
+	return srv.(FileServiceServer).Import(&grpc.GenericServerStream[ImportRequest, ImportResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type FileService_ImportServer = grpc.BidiStreamingServer[ImportRequest, ImportResponse]
+
+func _FileService_Restore_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(RestoreRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(FileServiceServer).Restore(m, &grpc.GenericServerStream[RestoreRequest, RestoreResponse]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type FileService_RestoreServer = grpc.ServerStreamingServer[RestoreResponse]
+
 // FileService_ServiceDesc is the grpc.ServiceDesc for FileService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -164,6 +232,17 @@ var FileService_ServiceDesc = grpc.ServiceDesc{
 		{
 			StreamName:    "ReadFile",
 			Handler:       _FileService_ReadFile_Handler,
+			ServerStreams: true,
+		},
+		{
+			StreamName:    "Import",
+			Handler:       _FileService_Import_Handler,
+			ServerStreams: true,
+			ClientStreams: true,
+		},
+		{
+			StreamName:    "Restore",
+			Handler:       _FileService_Restore_Handler,
 			ServerStreams: true,
 		},
 	},
