@@ -198,7 +198,8 @@ func ResetDir(dir *Dir, selected func(name string) bool, do Do) error {
 			}
 		}
 		for name := range old {
-			if err := unix.Fremovexattr(dir.fd, name); err != nil {
+			// XFS lists each access list under a second name, such as trusted.SGI_ACL_FILE.
+			if err := unix.Fremovexattr(dir.fd, name); err != nil && !errors.Is(err, unix.ENODATA) {
 				return fmt.Errorf("remove attribute %s: %w", name, err)
 			}
 		}
