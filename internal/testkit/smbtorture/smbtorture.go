@@ -177,7 +177,7 @@ func startBaselineSamba(t *testing.T, users string, port uint16) (location func(
 	var text strings.Builder
 	fmt.Fprintf(&text, "[global]\nserver role = standalone server\ndisable netbios = yes\nsmb ports = %d\npassdb backend = smbpasswd:%s/smbpasswd\n", port, users)
 	text.WriteString("server multi channel support = no\n") // Cairn does not offer it.
-	text.WriteString("fruit:copyfile = yes\n")              // Half of AppleSuite requires it.
+	text.WriteString("fruit:copyfile = yes\n")              // A third of AppleSuite requires it.
 	for _, key := range []string{"private dir", "lock directory", "state directory", "cache directory", "pid directory", "ncalrpc dir"} {
 		fmt.Fprintf(&text, "%s = %s\n", key, dir)
 	}
