@@ -135,6 +135,13 @@ const (
 // LoopPermissions converts the permissions and access lists of an SMB share's existing files.
 const LoopPermissions Loop = "permissions"
 
+// The loops of SMB shares and file servers.
+const (
+	LoopRecycle   Loop = "recycle"   // Prepares and purges the recycle bin for a share's files.
+	LoopSync      Loop = "sync"      // Makes the changes of a share with DurableOnFlush durable.
+	LoopDiscovery Loop = "discovery" // Runs a daemon that announces a file server.
+)
+
 // LoopNetwork connects a node to the second network.
 const LoopNetwork Loop = "network"
 
@@ -164,7 +171,7 @@ func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
-	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace:
+	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace, LoopSync:
 		return HealthAtRisk
 	case LoopFlush:
 		return HealthUnavailable

@@ -44,9 +44,11 @@ type Config struct {
 	Used func(drivers.ExportID) int64
 	// Warn, if set, receives why the permissions of a replica's files need attention, and nil when
 	// they no longer do. It must not block.
-	Warn   func(cairn.ReplicaID, error)
-	Guard  drivers.Guard
-	Logger *slog.Logger
+	Warn func(cairn.ReplicaID, error)
+	// WarnOfRecycling is like Warn, for a recycle bin that cannot be prepared or purged.
+	WarnOfRecycling func(cairn.ReplicaID, error)
+	Guard           drivers.Guard
+	Logger          *slog.Logger
 }
 
 // DefaultConfig returns a Config with the default binary, run directory and port.

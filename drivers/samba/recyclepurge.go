@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tree"
 )
@@ -18,6 +19,7 @@ import (
 const (
 	recycleInterval = 2 * time.Second // between checks of the bins' permissions and of the free space
 	expiryInterval  = time.Hour
+	retryInterval   = 10 * time.Second // replaces expiryInterval after a failure
 	// purgePauseFactor limits the walks of a share that stays full to a tenth of the time.
 	purgePauseFactor = 10
 	// maxUsedPercent is the usage above which the oldest deleted files are purged early.
@@ -41,13 +43,21 @@ func (e *Exporter) updateRecycling(ctx context.Context, name string, spec driver
 }
 
 func (e *Exporter) recycleUntilDone(ctx context.Context, name string, r *recycler) {
+	warn := e.config.WarnOfRecycling
+	if warn == nil {
+		warn = func(cairn.ReplicaID, error) {}
+	}
+	defer warn(r.id.Replica, nil)
 	ticker := time.NewTicker(recycleInterval)
 	defer ticker.Stop()
 	folders := &binFolders{converter: converter{cluster: e.config.Cluster}}
 	for nextWarning := (time.Time{}); ; {
 		// A full share may have no space for a new bin until files are purged.
 		err := errors.Join(prepareRecycleBin(r.root, r.access), r.purge(ctx, time.Now()), folders.update(ctx, r.root))
-		if err != nil && ctx.Err() == nil && time.Now().After(nextWarning) {
+		if ctx.Err() != nil {
+			return
+		}
+		if warn(r.id.Replica, err); err != nil && time.Now().After(nextWarning) {
 			e.config.Logger.Warn("samba: cannot maintain the recycle bin; deleted files may be lost, or retained for too long", "share", name, "error", err)
 			nextWarning = time.Now().Add(expiryInterval)
 		}
@@ -68,6 +78,7 @@ type recycler struct {
 	used      func(drivers.ExportID) int64 // see Config.Used
 
 	nextExpiry, nextWalk time.Time
+	walkErr              error // of the last walk
 	// freed counts the bytes that were purged since the usage became lastUsed. A measurement can be a
 	// minute old, and would otherwise empty the bin.
 	lastUsed, freed int64
@@ -93,15 +104,19 @@ func (r *recycler) excessBytes() (int64, error) {
 	return (int64(stat.Blocks-stat.Bavail) - int64(stat.Blocks)*maxUsedPercent/100) * stat.Bsize, nil
 }
 
-// purge deletes the expired files, and then the oldest ones while the share is too full.
-func (r *recycler) purge(ctx context.Context, now time.Time) error {
+// purge deletes the expired files, and then the oldest ones while the share is too full. Between
+// two walks, it returns the error of the last one.
+func (r *recycler) purge(ctx context.Context, now time.Time) (err error) {
 	excess, err := r.excessBytes()
 	if err != nil || now.Before(r.nextWalk) || excess <= 0 && now.Before(r.nextExpiry) {
-		return err
+		return errors.Join(err, r.walkErr)
 	}
 	started := time.Now()
 	defer func() {
 		r.nextExpiry, r.nextWalk = now.Add(expiryInterval), now.Add(purgePauseFactor*time.Since(started))
+		if r.walkErr = err; err != nil {
+			r.nextExpiry = now.Add(retryInterval)
+		}
 	}()
 	bin, err := openRecycleBin(r.root)
 	if err != nil {

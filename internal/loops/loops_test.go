@@ -159,6 +159,10 @@ func TestLoopFailuresBecomeHealthConditions(t *testing.T) {
 			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopPermissions, Instance: "deleted"}, broken)
 			f.expectConditionsAfter(grace+reportInterval, "share/docs degraded: permissions fails on node n1: broken")
 		},
+		"a failed sync is a condition at once": func(f *fixture) {
+			f.tracker.RecordResult(cairn.LoopID{Loop: cairn.LoopSync, Instance: "r1"}, broken)
+			f.expectConditionsAfter(reportInterval, "share/docs at_risk: sync fails on node n1: broken")
+		},
 		"an error that a retry fixes writes nothing": func(f *fixture) {
 			before := f.View().Index()
 			f.tracker.RecordResult(webhook, broken)

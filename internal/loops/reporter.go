@@ -156,7 +156,9 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 }
 
 // isConclusive reports whether a loop records only failures that it has confirmed.
-func isConclusive(loop cairn.Loop) bool { return loop.ChecksService() || loop == cairn.LoopFlush }
+func isConclusive(loop cairn.Loop) bool {
+	return loop.ChecksService() || loop == cairn.LoopFlush || loop == cairn.LoopSync
+}
 
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
 	if isConclusive(loop) {
@@ -204,7 +206,7 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
-	case cairn.LoopPermissions:
+	case cairn.LoopPermissions, cairn.LoopRecycle, cairn.LoopSync:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && replica.Role == cairn.RoleActive {
 			return string(replica.Share)
 		}
@@ -227,12 +229,13 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if _, _, exists := view.ResourceByID(id.Instance); exists {
 			return id.Instance
 		}
-	case cairn.LoopDomain:
+	case cairn.LoopDomain, cairn.LoopDiscovery:
 		if id.Instance == "" {
 			return string(r.Node)
 		}
-		if s := view.ShareServer(cairn.ShareServerID(id.Instance)); s != nil && s.RunsOn(r.Node) {
-			return id.Instance
+		server, _, _ := strings.Cut(id.Instance, "/") // The name of a program may follow.
+		if s := view.ShareServer(cairn.ShareServerID(server)); s != nil && s.RunsOn(r.Node) {
+			return server
 		}
 	default:
 		return string(r.Node)

@@ -262,7 +262,16 @@ func remediationAdvice(c cairn.Condition) string {
 			return "fix the cause on the standby's node; the standby is in sync, so keep it: cairn why " + target
 		}
 		return "repair the standby's pool or follow its error; unless it has diverged data, you can replace the standby with cairn replica remove and add: cairn replica list " + target + " -o wide"
+	case cairn.LoopRecycle.Reason():
+		return "free space in the share, or fix what the error names in its folder #deleted; until then, deleted files may be lost or stay too long; the node keeps trying"
+	case cairn.LoopSync.Reason():
+		return "check the pools and the kernel's log of the node, and let users check the files that they saved last; this ends a minute after the last failure: cairn why " + target
+	case cairn.LoopDiscovery.Reason():
+		return "repair or remove that program on the node, which keeps restarting it; clients can still use the server's address or DNS name"
 	case cairn.LoopPermissions.Reason():
+		if strings.Contains(c.Message, ": home folder") {
+			return "connect as a user with the level admin, and rename or delete what has that name, or fix the error; the node then creates the home folder by itself"
+		}
 		return "wait for the conversion, or fix its error; for files that stay open, select 'Replace all child object permission entries' on their folder in Windows; for closed ones, add a rule with the level admin; the node checks again by itself"
 	case cairn.LoopFlush.Reason():
 		return "extend or repair the pool; then detach all hosts, attach them again, and check their file systems: cairn volume detach --help"

@@ -118,6 +118,7 @@ func TestAdviceForNodesAndLinks(t *testing.T) {
 	}{
 		"storage node": {cairn.Condition{Reason: cairn.ReasonNodeDown}, "cairn node remove"},
 		"witness":      {cairn.Condition{Reason: cairn.ReasonNodeDown, IsWitness: true}, "join another witness"},
+		"home folder":  {cairn.Condition{Reason: cairn.LoopPermissions.Reason(), Message: "permissions fails on node n1: home folders existed already"}, "rename"},
 		"path":         {cairn.Condition{Reason: cairn.ReasonLinkBroken}, "cairn cluster network show"},
 	} {
 		if got := NextStep(test.condition); !strings.Contains(got, test.want) {

@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// maxSingleConditions is how many conditions with one cause are still listed one by one.
+	// maxSingleConditions is how many resources with one cause are still listed one by one.
 	maxSingleConditions = 3
 	// maxCausesOfKind bounds the causes whose messages differ, for example by the name of a file.
 	maxCausesOfKind = 5
@@ -30,6 +30,21 @@ type conditionKind struct {
 type cause struct {
 	members  []int
 	isVaried bool // whether their messages differ
+}
+
+// firstOfEachResource omits the further conditions of a resource, such as one for each mirror.
+func (c cause) firstOfEachResource(all []cairn.Condition) []int {
+	type resource struct {
+		project cairn.ProjectID
+		ref     cairn.Ref
+	}
+	seen := make(map[resource]bool)
+	return slices.DeleteFunc(slices.Clone(c.members), func(i int) bool {
+		key := resource{all[i].Project, all[i].Resource}
+		isRepeated := seen[key]
+		seen[key] = true
+		return isRepeated
+	})
 }
 
 // listConditions adds the conditions to the response: the page that the request selects, or else the
@@ -74,8 +89,9 @@ func causesPB(all []cairn.Condition) (out []*pb.HealthCause, omitted int64) {
 			continue
 		}
 		first := all[c.members[0]]
-		row := &pb.HealthCause{First: conditionPB(first), Count: int64(len(c.members)), Varied: c.isVaried}
-		for _, i := range c.members[:min(len(c.members), maxExamples)] {
+		affected := c.firstOfEachResource(all)
+		row := &pb.HealthCause{First: conditionPB(first), Count: int64(len(c.members)), Resources: int64(len(affected)), Varied: c.isVaried}
+		for _, i := range affected[:min(len(affected), maxExamples)] {
 			name := all[i].Resource.Name
 			if all[i].Project != first.Project {
 				name = string(all[i].Project) + "/" + name
@@ -101,7 +117,7 @@ func groupByCause(all []cairn.Condition) (causes []cause) {
 	}
 	for _, members := range kinds {
 		for _, c := range groupByMessage(all, members) {
-			if len(c.members) > maxSingleConditions {
+			if len(c.firstOfEachResource(all)) > maxSingleConditions {
 				causes = append(causes, c)
 				continue
 			}

@@ -60,6 +60,19 @@ func TestConditionsAreGroupedByCause(t *testing.T) {
 	}
 }
 
+func TestCauseCountsEachResourceOnce(t *testing.T) {
+	for volumes, want := range map[int]int64{2: 1, 4: 4} {
+		all := volumeConditions(2*volumes, 2*volumes)
+		for i := range volumes { // Each has two failed mirrors.
+			all[2*i+1].Resource = all[2*i].Resource
+		}
+		causes, _ := causesPB(all)
+		if got := causes[0]; got.GetResources() != want || len(slices.Compact(got.GetExamples())) != int(want) {
+			t.Errorf("%d volumes: the first cause is %v, want %d resources", volumes, got, want)
+		}
+	}
+}
+
 func TestPagesListAllConditions(t *testing.T) {
 	all, seen := volumeConditions(2500, 1), make(map[string]int)
 	for req, pages := (&pb.GetHealthRequest{PageSize: 5000}), 1; ; pages++ {

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -123,19 +124,19 @@ func newHealthResult(resp *pb.GetHealthResponse) result {
 }
 
 func writeCause(out *bytes.Buffer, f formatter, cause *pb.HealthCause) {
-	c := cause.GetFirst()
+	c, affected := cause.GetFirst(), cmp.Or(cause.GetResources(), cause.GetCount()) // Older nodes send only the count.
 	resource := c.GetResource()
 	if c.GetProject() != "" {
 		resource += " in project " + c.GetProject()
 	}
 	if cause.GetCount() > 1 {
 		kind, _, _ := strings.Cut(c.GetResource(), "/")
-		resource = fmt.Sprintf("%d %ss", cause.GetCount(), kind)
+		resource = fmt.Sprintf("%d %ss", affected, kind)
 	}
 	fmt.Fprintf(out, "\n%s: %s\n", resource, sanitizeLine(formatCondition(f, c)))
 	if cause.GetCount() > 1 {
 		names := strings.Join(cause.GetExamples(), ", ")
-		if more := cause.GetCount() - int64(len(cause.GetExamples())); more > 0 {
+		if more := affected - int64(len(cause.GetExamples())); more > 0 {
 			names += fmt.Sprintf(" and %d more", more)
 		}
 		if cause.GetVaried() {

@@ -18,6 +18,13 @@ func (n *Node) newLoopResultRecorder(loop cairn.Loop) func(error) {
 	return func(err error) { n.loops.RecordResult(cairn.LoopID{Loop: loop}, err) }
 }
 
+// newReplicaResultRecorder returns a function that records the results of a loop of any replica.
+func (n *Node) newReplicaResultRecorder(loop cairn.Loop) func(cairn.ReplicaID, error) {
+	return func(id cairn.ReplicaID, err error) {
+		n.loops.RecordResult(cairn.LoopID{Loop: loop, Instance: string(id)}, err)
+	}
+}
+
 // backupTimeLimit returns how long a scheduled backup of a share may take.
 func (n *Node) backupTimeLimit(id string) time.Duration {
 	view := n.member.View()

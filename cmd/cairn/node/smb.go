@@ -50,7 +50,8 @@ func (n *Node) openSMB(ctx context.Context, config Config) (*protocolServer, err
 	settings := samba.DefaultConfig()
 	settings.StateDir, settings.ServiceAddresses, settings.Port, settings.IgnoreSize = filepath.Join(config.DataDir, "samba"), addresses, config.SMB.port(), config.SMB.IgnoreSize
 	settings.Cluster, settings.Encrypt, settings.Guard, settings.Logger = string(id.Cluster.ID), config.SMB.Encrypt, guard, logger
-	settings.Used, settings.Account, settings.Warn = n.usedBytes, smbAccountFunc(id.ClusterKey), n.recordPermissionsWarning
+	settings.Used, settings.Account, settings.Warn = n.usedBytes, smbAccountFunc(id.ClusterKey), n.newReplicaResultRecorder(cairn.LoopPermissions)
+	settings.WarnOfRecycling = n.newReplicaResultRecorder(cairn.LoopRecycle)
 	exporter, err := samba.New(settings)
 	if err != nil {
 		return nil, err
@@ -69,11 +70,6 @@ func (n *Node) openSMB(ctx context.Context, config Config) (*protocolServer, err
 	}
 	n.samba.Store(exporter)
 	return &protocolServer{protocol: cairn.ProtocolSMB, exporter: gate, gate: gate, start: start}, nil
-}
-
-// recordPermissionsWarning implements samba.Config.Warn.
-func (n *Node) recordPermissionsWarning(id cairn.ReplicaID, warning error) {
-	n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopPermissions, Instance: string(id)}, warning)
 }
 
 // smbAccountFunc returns a function that derives the login of a user rule from the cluster's key.

@@ -30,6 +30,7 @@ func (n *Node) openMounter(guard drivers.Guard) (err error) {
 	n.mounter, err = volumefs.New(volumefs.Config{
 		Dir: filepath.Join(volumeMountRoot, string(n.member.Identity().Node)), TempDir: n.config.DataDir, Guard: guard,
 		Logger: admission.NewRateLimitedLogger(n.logger, "file systems"),
+		Synced: n.newReplicaResultRecorder(cairn.LoopSync),
 		Broken: func(protocol cairn.Protocol, id cairn.ReplicaID) {
 			n.actor.InvalidateExports(protocol)
 			n.runtime.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)})

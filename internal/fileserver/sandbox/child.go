@@ -96,7 +96,7 @@ type closingExporter interface {
 
 // child is the state of the process inside the sandbox.
 type child struct {
-	warnings sync.Map // of Samba: a string for each cairn.ReplicaID
+	warnings sync.Map // a string for each failing cairn.LoopID
 
 	settings settings
 	logger   *slog.Logger
@@ -168,7 +168,7 @@ func (c *child) start(_ context.Context, s settings) (any, error) {
 		m := samba.DefaultConfig()
 		m.StateDir, m.ServiceAddresses, m.Guard, m.Logger = "/run/cairn", addresses, acceptAll{}, c.logger
 		m.Cluster, m.Encrypt, m.IgnoreSize, m.Account, m.Used = s.Cluster, s.SMB.Encrypt, s.SMB.IgnoreSize, c.account, c.used
-		m.Warn = c.warn
+		m.Warn, m.WarnOfRecycling = c.newReplicaWarner(cairn.LoopPermissions), c.newReplicaWarner(cairn.LoopRecycle)
 		c.smb = m
 		err = errors.Join(err, c.openExporter(cairn.ProtocolSMB))
 	}

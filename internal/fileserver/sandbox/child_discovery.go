@@ -18,6 +18,9 @@ import (
 // any neighbor, so they get no access to the shares.
 const discoveryID = 65533
 
+// stableRunTime is how long a restarted daemon must run to end its warning.
+const stableRunTime = 5 * time.Second
+
 const avahiConfig = `[server]
 use-ipv6=no
 allow-interfaces=` + linkName + `
@@ -37,8 +40,8 @@ const avahiService = `<?xml version="1.0" standalone="no"?>
 `
 
 // announce runs the daemons that let clients find the server by name, until the child exits. The
-// gate silences them with the server. Clients can use the address without them, so their failures
-// are only logged.
+// gate silences them with the server. Clients can use the address without them, so a missing
+// program is only logged.
 func (c *child) announce(_ context.Context, id cairn.ShareServerID) (any, error) {
 	// Windows recognizes a machine by this ID, so it must be the same on each node.
 	machine := sha256.Sum256([]byte(id))
@@ -53,25 +56,22 @@ func (c *child) announce(_ context.Context, id cairn.ShareServerID) (any, error)
 		return nil, fmt.Errorf("discovery: %w", err)
 	}
 	user, name := strconv.Itoa(discoveryID), c.settings.Hostname
-	go c.superviseAnnouncer("wsdd2", "Windows", "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "wsdd2", "-4", "-i", linkName, "-H", name, "-N", name, "-G", "WORKGROUP")
-	go c.superviseAnnouncer("avahi-daemon", "macOS", "avahi-daemon", "--no-chroot", "--no-rlimits", "--no-proc-title")
+	go c.superviseAnnouncer(id, "wsdd2", "Windows", "setpriv", "--reuid", user, "--regid", user, "--clear-groups", "wsdd2", "-4", "-i", linkName, "-H", name, "-N", name, "-G", "WORKGROUP")
+	go c.superviseAnnouncer(id, "avahi-daemon", "macOS", "avahi-daemon", "--no-chroot", "--no-rlimits", "--no-proc-title")
 	return nil, nil
 }
 
 // superviseAnnouncer also starts a program that is installed later.
-func (c *child) superviseAnnouncer(program, clients string, command ...string) {
+func (c *child) superviseAnnouncer(id cairn.ShareServerID, program, clients string, command ...string) {
+	loop := cairn.LoopID{Loop: cairn.LoopDiscovery, Instance: string(id) + "/" + program}
 	run := func(context.Context) error {
 		if _, err := tool.Find(program); err != nil {
+			c.warn(loop, nil)
 			return err
 		}
-		last := ""
-		log := &tool.Lines{Each: func(line string) { last = line }}
-		process, err := tool.Start(tool.Spec{Name: command[0], Args: command[1:], Stdout: log, Stderr: log, OwnGroup: true})
-		if err != nil {
-			return err
-		}
-		err = cmp.Or(process.Wait(), errors.New("exit 0"))
-		return fmt.Errorf("%w: %s", err, last)
+		err := runAnnouncer(command, func() { c.warn(loop, nil) })
+		c.warn(loop, fmt.Errorf("%s does not run, so %s finds the server only by DNS or its address: %w", program, clients, err))
+		return err
 	}
 	previous := ""
 	tool.Supervise(context.Background(), time.Second, run, func(err error, _ time.Duration) {
@@ -80,6 +80,23 @@ func (c *child) superviseAnnouncer(program, clients string, command ...string) {
 		}
 		previous = err.Error()
 	})
+}
+
+// runAnnouncer returns why the command has ended. It calls onStable once that has run for a while.
+func runAnnouncer(command []string, onStable func()) error {
+	last := ""
+	log := &tool.Lines{Each: func(line string) { last = line }}
+	process, err := tool.Start(tool.Spec{Name: command[0], Args: command[1:], Stdout: log, Stderr: log, OwnGroup: true})
+	if err != nil {
+		return err
+	}
+	select {
+	case <-process.Done():
+	case <-time.After(stableRunTime):
+		onStable()
+	}
+	err = cmp.Or(process.Wait(), errors.New("exit 0"))
+	return fmt.Errorf("%w: %s", err, last)
 }
 
 func appendLine(path, line string) error {

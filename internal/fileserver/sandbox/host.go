@@ -39,13 +39,14 @@ type Config struct {
 	Management []netip.Addr
 	NFS        *NFS // nil disables NFS
 	SMB        *SMB // nil disables SMB
-	// Cluster, Account, Used and Warn have the same meaning as in samba.Config.
+	// Cluster, Account and Used have the same meaning as in samba.Config.
 	Cluster string
 	Account func(cairn.AccessRule) (samba.Account, error)
 	Used    func(drivers.ExportID) int64
-	Warn    func(cairn.ReplicaID, error)
-	Lease   fence.Lease
-	Logger  *slog.Logger
+	// Warn, if set, receives why a loop inside a server fails, and nil when it no longer does.
+	Warn   func(cairn.LoopID, error)
+	Lease  fence.Lease
+	Logger *slog.Logger
 }
 
 // NFS holds the settings of ganesha.Config that apply to share servers. Zero selects the default.

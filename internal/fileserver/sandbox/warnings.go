@@ -10,8 +10,19 @@ import (
 
 const warningInterval = 2 * time.Second
 
-// warn implements samba.Config.Warn.
-func (c *child) warn(id cairn.ReplicaID, warning error) {
+// loopWarning is why a loop of the child fails.
+type loopWarning struct {
+	ID      cairn.LoopID
+	Message string
+}
+
+func (c *child) newReplicaWarner(loop cairn.Loop) func(cairn.ReplicaID, error) {
+	return func(id cairn.ReplicaID, warning error) {
+		c.warn(cairn.LoopID{Loop: loop, Instance: string(id)}, warning)
+	}
+}
+
+func (c *child) warn(id cairn.LoopID, warning error) {
 	if warning == nil {
 		c.warnings.Delete(id)
 	} else {
@@ -19,27 +30,28 @@ func (c *child) warn(id cairn.ReplicaID, warning error) {
 	}
 }
 
-func (c *child) listWarnings(context.Context, struct{}) (map[cairn.ReplicaID]string, error) {
-	all := make(map[cairn.ReplicaID]string)
+func (c *child) listWarnings(context.Context, struct{}) (all []loopWarning, _ error) {
 	for id, warning := range c.warnings.Range {
-		all[id.(cairn.ReplicaID)] = warning.(string)
+		all = append(all, loopWarning{id.(cairn.LoopID), warning.(string)})
 	}
 	return all, nil
 }
 
-// forwardWarnings passes the warnings of the child's Samba to Config.Warn, and ends them with ctx.
+// forwardWarnings passes the child's warnings to Config.Warn, and ends them with ctx.
 func (s *Sandbox) forwardWarnings(ctx context.Context) {
-	var previous map[cairn.ReplicaID]string
-	forward := func(current map[cairn.ReplicaID]string) {
+	var previous map[cairn.LoopID]bool
+	forward := func(current []loopWarning) {
+		listed := make(map[cairn.LoopID]bool)
+		for _, warning := range current {
+			s.host.config.Warn(warning.ID, errors.New(warning.Message))
+			listed[warning.ID] = true
+		}
 		for id := range previous {
-			if current[id] == "" {
+			if !listed[id] {
 				s.host.config.Warn(id, nil)
 			}
 		}
-		for id, warning := range current {
-			s.host.config.Warn(id, errors.New(warning))
-		}
-		previous = current
+		previous = listed
 	}
 	defer forward(nil)
 	ticker := time.NewTicker(warningInterval)
@@ -51,7 +63,7 @@ func (s *Sandbox) forwardWarnings(ctx context.Context) {
 			return
 		}
 		// A failed call is repeated at the next tick. Check reports a child that does not respond.
-		var current map[cairn.ReplicaID]string
+		var current []loopWarning
 		if s.client.call(ctx, "warnings", struct{}{}, &current) == nil {
 			forward(current)
 		}

@@ -16,12 +16,12 @@ func TestNativeWarningsOfSambaReachTheNode(t *testing.T) {
 	}
 	f := newFixture(t)
 	var warnings sync.Map
-	f.host.config.Warn = func(id cairn.ReplicaID, warning error) { warnings.Store(id, fmt.Sprint(warning)) }
+	f.host.config.Warn = func(id cairn.LoopID, warning error) { warnings.Store(id, fmt.Sprint(warning)) }
 	s, spec := f.start(newSpec("server", flat("a"))), f.newExport(cairn.ProtocolSMB, "a")
 	expect := func(want string) {
 		t.Helper()
 		eventually(t, func() error {
-			if got, _ := warnings.Load(spec.ID.Replica); !strings.Contains(fmt.Sprint(got), want) {
+			if got, _ := warnings.Load(cairn.LoopID{Loop: cairn.LoopPermissions, Instance: string(spec.ID.Replica)}); !strings.Contains(fmt.Sprint(got), want) {
 				return fmt.Errorf("warning %q; want %q", got, want)
 			}
 			return nil

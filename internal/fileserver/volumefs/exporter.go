@@ -152,7 +152,7 @@ func (x exporter) ensureMounted(ctx context.Context, e *export, spec drivers.Exp
 		}
 		go f.followFreeSpace()
 		go f.retrim()
-		go f.syncPeriodically()
+		go x.mounter.syncPeriodically(f, spec.ID.Replica)
 		go f.watch(func() { x.mounter.config.Broken(x.protocol, spec.ID.Replica) })
 	}
 	x.mounter.update(func() { e.fs, e.protocol, e.spec = f, x.protocol, spec })

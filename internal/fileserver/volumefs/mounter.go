@@ -36,6 +36,8 @@ type Config struct {
 	// Broken is called when an exported file system has failed. The caller must list the protocol's
 	// exports again, and repeat the replica's export.
 	Broken func(cairn.Protocol, cairn.ReplicaID)
+	// Synced, if set, receives why the periodic sync of a replica fails, and nil when that has ended.
+	Synced func(cairn.ReplicaID, error)
 	Logger *slog.Logger
 }
 

@@ -3,11 +3,13 @@ package volumefs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
 )
 
@@ -16,23 +18,53 @@ const (
 	syncInterval = 500 * time.Millisecond
 	// lastSyncTimeout lets a slow disk write dirtyBytes.
 	lastSyncTimeout = 30 * time.Second
+	// failureMemory outlasts successful syncs, because the kernel reports each lost write only once.
+	failureMemory = time.Minute
 )
 
 // syncPeriodically makes the changes of the mode periodic durable, until f is closed.
-func (f *fileSystem) syncPeriodically() {
+func (m *Mounter) syncPeriodically(f *fileSystem, id cairn.ReplicaID) {
+	if f.mode != periodic {
+		return
+	}
+	repeatSync(f.closed, func() error {
+		if err := f.syncDurably(); !f.isBroken.Load() { // A broken one is mounted again.
+			return err
+		}
+		return nil
+	}, func(err error) {
+		if err != nil {
+			f.logger.Warn("cannot sync a share", "error", err)
+		}
+		if m.config.Synced != nil {
+			m.config.Synced(id, err)
+		}
+	})
+}
+
+// repeatSync calls report when sync begins to fail, and with nil when that has ended.
+func repeatSync(closed <-chan struct{}, sync func() error, report func(error)) {
 	tick := time.NewTicker(syncInterval)
 	defer tick.Stop()
-	for isFailing := false; f.mode == periodic; {
+	for failedAt := (time.Time{}); ; {
 		select {
-		case <-f.closed:
+		case <-closed:
+			if !failedAt.IsZero() {
+				report(nil)
+			}
 			return
 		case <-tick.C:
 		}
-		err := f.syncDurably()
-		if err != nil && !isFailing && !f.isBroken.Load() {
-			f.logger.Warn("cannot sync a share; changes that clients have not flushed may be lost", "error", err)
+		switch err := sync(); {
+		case err != nil:
+			if failedAt.IsZero() {
+				report(fmt.Errorf("changes that clients have not flushed may be lost: %w", err))
+			}
+			failedAt = time.Now()
+		case !failedAt.IsZero() && time.Since(failedAt) > failureMemory:
+			failedAt = time.Time{}
+			report(nil)
 		}
-		isFailing = err != nil
 	}
 }
 

@@ -217,7 +217,9 @@ type HealthCause struct {
 	// Names of the first five resources. Those of another project than the first are "project/name".
 	Examples []string `protobuf:"bytes,3,rep,name=examples,proto3" json:"examples,omitempty"`
 	// True if the messages differ too. That happens if one reason has more than five messages.
-	Varied        bool `protobuf:"varint,4,opt,name=varied,proto3" json:"varied,omitempty"`
+	Varied bool `protobuf:"varint,4,opt,name=varied,proto3" json:"varied,omitempty"`
+	// The number of resources, of which each can have several of the conditions.
+	Resources     int64 `protobuf:"varint,5,opt,name=resources,proto3" json:"resources,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +280,13 @@ func (x *HealthCause) GetVaried() bool {
 		return x.Varied
 	}
 	return false
+}
+
+func (x *HealthCause) GetResources() int64 {
+	if x != nil {
+		return x.Resources
+	}
+	return 0
 }
 
 // StateBackups describes how the cluster saves its state. All fields are empty if it does not.
@@ -6178,12 +6187,13 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x06causes\x18\x06 \x03(\v2\x15.cairn.v1.HealthCauseR\x06causes\x12.\n" +
 	"\x13omitted_from_causes\x18\a \x01(\x03R\x11omittedFromCauses\x12\x14\n" +
 	"\x05notes\x18\b \x03(\tR\x05notes\x12&\n" +
-	"\x0fnext_page_token\x18\t \x01(\tR\rnextPageToken\"\x82\x01\n" +
+	"\x0fnext_page_token\x18\t \x01(\tR\rnextPageToken\"\xa0\x01\n" +
 	"\vHealthCause\x12)\n" +
 	"\x05first\x18\x01 \x01(\v2\x13.cairn.v1.ConditionR\x05first\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x1a\n" +
 	"\bexamples\x18\x03 \x03(\tR\bexamples\x12\x16\n" +
-	"\x06varied\x18\x04 \x01(\bR\x06varied\"q\n" +
+	"\x06varied\x18\x04 \x01(\bR\x06varied\x12\x1c\n" +
+	"\tresources\x18\x05 \x01(\x03R\tresources\"q\n" +
 	"\fStateBackups\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
