@@ -32,6 +32,25 @@ func IsSMBOption(key string) bool {
 	return key == KeyTimeMachine || key == KeyLargeForks || key == KeyRecycleDays
 }
 
+// WithSMBOptions returns the metadata of a new share with the valid options of its origin's metadata
+// that it does not set itself. It changes neither argument.
+func WithSMBOptions(metadata, origin map[string]string) map[string]string {
+	var merged map[string]string
+	for key, value := range origin {
+		if IsSMBOption(key) && new(SMBOptions).set(key, value) == nil {
+			if merged == nil {
+				merged = make(map[string]string)
+			}
+			merged[key] = value
+		}
+	}
+	if merged == nil {
+		return metadata
+	}
+	maps.Copy(merged, metadata)
+	return merged
+}
+
 // ParseSMBOptions returns ErrInvalid for an invalid value, and ErrNotSupported for another protocol.
 // Earlier releases accepted any value, so the result has the valid options even if there is an error.
 func ParseSMBOptions(protocol Protocol, metadata map[string]string) (options SMBOptions, err error) {

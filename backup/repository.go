@@ -43,7 +43,7 @@ type Backup struct {
 	At   time.Time
 	Host string // host name of the machine that created the backup
 	// Of holds the fields needed to re-create the share: its ID, project, name, format, protocol,
-	// type and size.
+	// type, size and SMB options.
 	Of cairn.Share
 	// Planned is true if a schedule created the backup. The schedule's retention policy also
 	// deletes it.

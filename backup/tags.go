@@ -2,6 +2,8 @@ package backup
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -31,6 +33,10 @@ func (b *Backup) encodeTags() string {
 	}
 	if b.Of.SectorSize != 0 {
 		tags = append(tags, "sector="+strconv.FormatInt(b.Of.SectorSize, 10))
+	}
+	options := cairn.WithSMBOptions(nil, b.Of.Metadata) // Valid values have no commas.
+	for _, key := range slices.Sorted(maps.Keys(options)) {
+		tags = append(tags, key+"="+options[key])
 	}
 	if b.Planned {
 		tags = append(tags, scheduledTag)
@@ -108,6 +114,8 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			b.attributes = value
 		case "top":
 			b.rootMetadata = value
+		default:
+			b.Of.Metadata = cairn.WithSMBOptions(b.Of.Metadata, map[string]string{key: value})
 		}
 	}
 	return nil

@@ -29,6 +29,8 @@ type Creation struct {
 	Source string           // ID of the snapshot to clone, or ""
 	CopyOf string           // ID or name of the share to clone, or ""
 	Cut    cairn.SnapshotID // ID to give the snapshot that is taken to clone the share named in CopyOf
+	// BackupOptions are the SMB options of the backup that fills the share.
+	BackupOptions map[string]string
 
 	Adoption
 	Decision
@@ -136,6 +138,7 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		}
 	}
 	c.useFileServer(v, &share, old)
+	share.Metadata = v.InheritSMBOptions(share.Protocol, share.Metadata, c.inheritedMetadata(origin, old))
 	desired := cmp.Or(c.Replicas, DefaultReplicas(v, kind, share.Protocol))
 	count := c.replicaCount(kind, desired)
 	if v.CommandVersion() >= fsm.HealingVersion {
@@ -180,6 +183,15 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, err
 	}
 	return c.buildCommand(share, pools), nil
+}
+
+// inheritedMetadata returns the metadata whose options a new share gets. A repeated request must
+// match the existing clone, even if its origin has changed since.
+func (c *Creation) inheritedMetadata(origin, existing *cairn.Share) map[string]string {
+	if origin == nil {
+		return c.BackupOptions
+	}
+	return cmp.Or(existing, origin).Metadata
 }
 
 // zone returns the zone that the request or its group requires, or "".

@@ -232,7 +232,7 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 	if err != nil {
 		return out, err
 	}
-	c.IsFilled = true
+	c.IsFilled, c.BackupOptions = true, from.GetSmbOptions()
 	c.Share.Bootable = req.GetBootable() && c.Share.Format == cairn.FormatBlock
 	start := &fsm.StartRestore{Task: cairn.TaskID(newID()), Repository: req.GetRepository(), Backup: req.GetId(), Size: size}
 	wrap := func(cmd fsm.Command) fsm.Command {

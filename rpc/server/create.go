@@ -95,7 +95,7 @@ func (s *Server) newCreateResponse(c *creation, out outcome, share *pb.Share) *p
 	response := &pb.CreateShareResponse{Share: share, Existed: !out.replayed && share.GetId() != string(c.Share.ID), Event: out.view.LastEvent(), Task: out.taskPB()}
 	if !response.GetExisted() {
 		response.Notes = s.overcommitWarnings(share, out.view)
-		response.Notes = slices.Concat(response.GetNotes(), c.typeNotes(out, share), growthNotes(out, share, c.IsClone()))
+		response.Notes = slices.Concat(response.GetNotes(), c.typeNotes(out, share), growthNotes(out, share, c.IsClone()), cloneNotes(out.view, share))
 	}
 	desired := out.desiredReplicas(share)
 	response.Notes = slices.Concat(response.GetNotes(), outageNotes(share, desired),

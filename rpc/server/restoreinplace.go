@@ -88,6 +88,7 @@ func notRestoredNotes(v *fsm.View, who *caller, req *pb.RestoreBackupRequest, fr
 	if strings.HasPrefix(from.GetShare(), string(cairn.KindVolume)+"/") {
 		notes[0] = fmt.Sprintf(lacks, "attachments") + "; it has a new ID and URL; a restore in place keeps all of these"
 	}
+	notes = append(notes, inheritedOptionNotes(from.GetSmbOptions(), share)...)
 	wasScheduled := from.GetScheduled()
 	if origin := v.Share(cairn.ShareID(from.GetShareId())); origin != nil && who.canSee(origin.Project) {
 		wasScheduled = v.BackupPlanOf(origin).Repository != ""

@@ -63,7 +63,9 @@ type Backup struct {
 	Damaged bool `protobuf:"varint,17,opt,name=damaged,proto3" json:"damaged,omitempty"`
 	// Logical sector size of the volume in bytes, or 0 if it was not recorded. A restore uses it. Set
 	// only in a list.
-	SectorSize    int64 `protobuf:"varint,18,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
+	SectorSize int64 `protobuf:"varint,18,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
+	// The options of an SMB share, as keys of its metadata. A restore uses them. Set only in a list.
+	SmbOptions    map[string]string `protobuf:"bytes,19,rep,name=smb_options,json=smbOptions,proto3" json:"smb_options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -222,6 +224,13 @@ func (x *Backup) GetSectorSize() int64 {
 		return x.SectorSize
 	}
 	return 0
+}
+
+func (x *Backup) GetSmbOptions() map[string]string {
+	if x != nil {
+		return x.SmbOptions
+	}
+	return nil
 }
 
 // VerifyRepositoryRequest names a repository.
@@ -1991,7 +2000,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xcf\x03\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xd1\x04\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -2016,7 +2025,12 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\aread_at\x18\x10 \x01(\tR\x06readAt\x12\x18\n" +
 	"\adamaged\x18\x11 \x01(\bR\adamaged\x12\x1f\n" +
 	"\vsector_size\x18\x12 \x01(\x03R\n" +
-	"sectorSize\"\xa7\x01\n" +
+	"sectorSize\x12A\n" +
+	"\vsmb_options\x18\x13 \x03(\v2 .cairn.v1.Backup.SmbOptionsEntryR\n" +
+	"smbOptions\x1a=\n" +
+	"\x0fSmbOptionsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x01\n" +
 	"\x17VerifyRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
 	"\n" +
@@ -2188,7 +2202,7 @@ func file_cairn_v1_backup_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_backup_proto_rawDescData
 }
 
-var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 27)
+var file_cairn_v1_backup_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_cairn_v1_backup_proto_goTypes = []any{
 	(*Backup)(nil),                      // 0: cairn.v1.Backup
 	(*VerifyRepositoryRequest)(nil),     // 1: cairn.v1.VerifyRepositoryRequest
@@ -2217,66 +2231,68 @@ var file_cairn_v1_backup_proto_goTypes = []any{
 	(*ListBackupPlansResponse)(nil),     // 24: cairn.v1.ListBackupPlansResponse
 	(*GetMemberRepositoryRequest)(nil),  // 25: cairn.v1.GetMemberRepositoryRequest
 	(*GetMemberRepositoryResponse)(nil), // 26: cairn.v1.GetMemberRepositoryResponse
-	(*Mutation)(nil),                    // 27: cairn.v1.Mutation
-	(*Task)(nil),                        // 28: cairn.v1.Task
-	(*CreateShareRequest)(nil),          // 29: cairn.v1.CreateShareRequest
-	(*Share)(nil),                       // 30: cairn.v1.Share
-	(*SnapshotFile)(nil),                // 31: cairn.v1.SnapshotFile
-	(*Read)(nil),                        // 32: cairn.v1.Read
+	nil,                                 // 27: cairn.v1.Backup.SmbOptionsEntry
+	(*Mutation)(nil),                    // 28: cairn.v1.Mutation
+	(*Task)(nil),                        // 29: cairn.v1.Task
+	(*CreateShareRequest)(nil),          // 30: cairn.v1.CreateShareRequest
+	(*Share)(nil),                       // 31: cairn.v1.Share
+	(*SnapshotFile)(nil),                // 32: cairn.v1.SnapshotFile
+	(*Read)(nil),                        // 33: cairn.v1.Read
 }
 var file_cairn_v1_backup_proto_depIdxs = []int32{
-	27, // 0: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 1: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 2: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
-	28, // 3: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
-	0,  // 4: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
-	27, // 5: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 6: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 7: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
-	27, // 8: cairn.v1.ResumeRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	28, // 9: cairn.v1.ResumeRestoreResponse.task:type_name -> cairn.v1.Task
-	27, // 10: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 11: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
-	29, // 12: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
-	30, // 13: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
-	28, // 14: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
-	31, // 15: cairn.v1.ListBackupFilesResponse.files:type_name -> cairn.v1.SnapshotFile
-	0,  // 16: cairn.v1.ListBackupFilesResponse.backup:type_name -> cairn.v1.Backup
-	31, // 17: cairn.v1.ReadBackupFileResponse.file:type_name -> cairn.v1.SnapshotFile
-	20, // 18: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
-	27, // 19: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	19, // 20: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
-	32, // 21: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
-	19, // 22: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
-	3,  // 23: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
-	5,  // 24: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
-	7,  // 25: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
-	9,  // 26: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
-	13, // 27: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
-	1,  // 28: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
-	15, // 29: cairn.v1.BackupService.ListBackupFiles:input_type -> cairn.v1.ListBackupFilesRequest
-	17, // 30: cairn.v1.BackupService.ReadBackupFile:input_type -> cairn.v1.ReadBackupFileRequest
-	11, // 31: cairn.v1.BackupService.ResumeRestore:input_type -> cairn.v1.ResumeRestoreRequest
-	21, // 32: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
-	23, // 33: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
-	25, // 34: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
-	4,  // 35: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
-	6,  // 36: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
-	8,  // 37: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
-	10, // 38: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
-	14, // 39: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
-	2,  // 40: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
-	16, // 41: cairn.v1.BackupService.ListBackupFiles:output_type -> cairn.v1.ListBackupFilesResponse
-	18, // 42: cairn.v1.BackupService.ReadBackupFile:output_type -> cairn.v1.ReadBackupFileResponse
-	12, // 43: cairn.v1.BackupService.ResumeRestore:output_type -> cairn.v1.ResumeRestoreResponse
-	22, // 44: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
-	24, // 45: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
-	26, // 46: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
-	35, // [35:47] is the sub-list for method output_type
-	23, // [23:35] is the sub-list for method input_type
-	23, // [23:23] is the sub-list for extension type_name
-	23, // [23:23] is the sub-list for extension extendee
-	0,  // [0:23] is the sub-list for field type_name
+	27, // 0: cairn.v1.Backup.smb_options:type_name -> cairn.v1.Backup.SmbOptionsEntry
+	28, // 1: cairn.v1.VerifyRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 2: cairn.v1.CreateBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 3: cairn.v1.CreateBackupResponse.backup:type_name -> cairn.v1.Backup
+	29, // 4: cairn.v1.CreateBackupResponse.task:type_name -> cairn.v1.Task
+	0,  // 5: cairn.v1.ListBackupsResponse.backups:type_name -> cairn.v1.Backup
+	28, // 6: cairn.v1.DeleteBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	28, // 7: cairn.v1.StartBackupDeletionRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 8: cairn.v1.StartBackupDeletionResponse.task:type_name -> cairn.v1.Task
+	28, // 9: cairn.v1.ResumeRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	29, // 10: cairn.v1.ResumeRestoreResponse.task:type_name -> cairn.v1.Task
+	28, // 11: cairn.v1.RestoreBackupRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 12: cairn.v1.RestoreBackupRequest.backup:type_name -> cairn.v1.Backup
+	30, // 13: cairn.v1.RestoreBackupRequest.attributes:type_name -> cairn.v1.CreateShareRequest
+	31, // 14: cairn.v1.RestoreBackupResponse.share:type_name -> cairn.v1.Share
+	29, // 15: cairn.v1.RestoreBackupResponse.task:type_name -> cairn.v1.Task
+	32, // 16: cairn.v1.ListBackupFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	0,  // 17: cairn.v1.ListBackupFilesResponse.backup:type_name -> cairn.v1.Backup
+	32, // 18: cairn.v1.ReadBackupFileResponse.file:type_name -> cairn.v1.SnapshotFile
+	20, // 19: cairn.v1.BackupPlan.runs:type_name -> cairn.v1.BackupRuns
+	28, // 20: cairn.v1.PlanBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 21: cairn.v1.PlanBackupsResponse.plan:type_name -> cairn.v1.BackupPlan
+	33, // 22: cairn.v1.ListBackupPlansRequest.read:type_name -> cairn.v1.Read
+	19, // 23: cairn.v1.ListBackupPlansResponse.plans:type_name -> cairn.v1.BackupPlan
+	3,  // 24: cairn.v1.BackupService.CreateBackup:input_type -> cairn.v1.CreateBackupRequest
+	5,  // 25: cairn.v1.BackupService.ListBackups:input_type -> cairn.v1.ListBackupsRequest
+	7,  // 26: cairn.v1.BackupService.DeleteBackup:input_type -> cairn.v1.DeleteBackupRequest
+	9,  // 27: cairn.v1.BackupService.StartBackupDeletion:input_type -> cairn.v1.StartBackupDeletionRequest
+	13, // 28: cairn.v1.BackupService.RestoreBackup:input_type -> cairn.v1.RestoreBackupRequest
+	1,  // 29: cairn.v1.BackupService.VerifyRepository:input_type -> cairn.v1.VerifyRepositoryRequest
+	15, // 30: cairn.v1.BackupService.ListBackupFiles:input_type -> cairn.v1.ListBackupFilesRequest
+	17, // 31: cairn.v1.BackupService.ReadBackupFile:input_type -> cairn.v1.ReadBackupFileRequest
+	11, // 32: cairn.v1.BackupService.ResumeRestore:input_type -> cairn.v1.ResumeRestoreRequest
+	21, // 33: cairn.v1.BackupService.PlanBackups:input_type -> cairn.v1.PlanBackupsRequest
+	23, // 34: cairn.v1.BackupService.ListBackupPlans:input_type -> cairn.v1.ListBackupPlansRequest
+	25, // 35: cairn.v1.BackupService.GetMemberRepository:input_type -> cairn.v1.GetMemberRepositoryRequest
+	4,  // 36: cairn.v1.BackupService.CreateBackup:output_type -> cairn.v1.CreateBackupResponse
+	6,  // 37: cairn.v1.BackupService.ListBackups:output_type -> cairn.v1.ListBackupsResponse
+	8,  // 38: cairn.v1.BackupService.DeleteBackup:output_type -> cairn.v1.DeleteBackupResponse
+	10, // 39: cairn.v1.BackupService.StartBackupDeletion:output_type -> cairn.v1.StartBackupDeletionResponse
+	14, // 40: cairn.v1.BackupService.RestoreBackup:output_type -> cairn.v1.RestoreBackupResponse
+	2,  // 41: cairn.v1.BackupService.VerifyRepository:output_type -> cairn.v1.VerifyRepositoryResponse
+	16, // 42: cairn.v1.BackupService.ListBackupFiles:output_type -> cairn.v1.ListBackupFilesResponse
+	18, // 43: cairn.v1.BackupService.ReadBackupFile:output_type -> cairn.v1.ReadBackupFileResponse
+	12, // 44: cairn.v1.BackupService.ResumeRestore:output_type -> cairn.v1.ResumeRestoreResponse
+	22, // 45: cairn.v1.BackupService.PlanBackups:output_type -> cairn.v1.PlanBackupsResponse
+	24, // 46: cairn.v1.BackupService.ListBackupPlans:output_type -> cairn.v1.ListBackupPlansResponse
+	26, // 47: cairn.v1.BackupService.GetMemberRepository:output_type -> cairn.v1.GetMemberRepositoryResponse
+	36, // [36:48] is the sub-list for method output_type
+	24, // [24:36] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_backup_proto_init() }
@@ -2293,7 +2309,7 @@ func file_cairn_v1_backup_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_backup_proto_rawDesc), len(file_cairn_v1_backup_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   27,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
