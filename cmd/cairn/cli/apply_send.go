@@ -95,7 +95,9 @@ func (r *runner) reportPartialApply(sent int, changes []manifest.Change, err err
 // password, which only this response contains.
 func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Message) error {
 	allowed, _ := response.(*pb.AllowAccessResponse)
-	r.printNotes(c.Ref, allowed.GetNotes())
+	updated, _ := response.(*pb.UpdateShareResponse)
+	grouped, _ := response.(*pb.UpdateUserGroupResponse)
+	r.printNotes(c.Ref, slices.Concat(allowed.GetNotes(), updated.GetNotes(), grouped.GetNotes()))
 	if allowed.GetPassword() != nil {
 		r.notef("warning: a password is shown only once; save it now")
 		c.What += fmt.Sprintf(", login %s, password %s", allowed.GetPassword().GetWho(), allowed.GetPassword().GetPassword())
@@ -152,6 +154,10 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 		return r.client.Networks().CreateShareNetwork(ctx, in)
 	case *pb.UpdateShareNetworkRequest:
 		return r.client.Networks().UpdateShareNetwork(ctx, in)
+	case *pb.CreateFileServerRequest:
+		return r.client.ShareServers().CreateFileServer(ctx, in)
+	case *pb.UpdateUserGroupRequest:
+		return r.UpdateUserGroup(ctx, in)
 	case *pb.CreateSecurityServiceRequest:
 		return r.client.SecurityServices().CreateSecurityService(ctx, in)
 	case *pb.UpdateSecurityServiceRequest:

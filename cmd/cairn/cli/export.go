@@ -19,10 +19,11 @@ import (
 func (a *App) newExportCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "export", short: "Print types, shares, volumes, groups and quotas as a file for cairn apply", features: withProject | noDeadline,
-		long: `Print the types and segment ranges, and a project's quota, share networks, security services, shares, volumes, groups,
-access rules and schedules, as YAML for cairn apply. --project '*' exports all projects, and the cluster's added pools,
-protocols, backup repositories and address ranges. The file contains no data, passwords or alerts;
-cairn volume export copies a volume's data.`,
+		long: `Print the types and segment ranges, and a project's quota, share networks, security services, file
+server, user groups, shares, volumes, groups, access rules and schedules, as YAML for cairn apply.
+--project '*' exports all projects, and the cluster's added pools, protocols, backup repositories and
+address ranges. The file contains no data, users, passwords or alerts; cairn volume export copies a
+volume's data.`,
 		example: "cairn export > web.yaml\ncairn export --project '*' > cluster.yaml",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			project, err := r.defaultProject(ctx)
@@ -95,8 +96,33 @@ func (r *runner) fetchResourcesOfProjects(ctx context.Context, projects ...strin
 			return l, err
 		}
 	}
+	if l.UserGroups, err = r.listUserGroupsOf(ctx, projects); err != nil && !errors.Is(err, cairn.ErrNotSupported) {
+		return l, err
+	}
 	l.Rules, err = r.listRulesByShare(ctx, l.Shares)
 	return l, err
+}
+
+// listUserGroupsOf returns the user groups of the projects, or of all that the caller can see.
+func (r *runner) listUserGroupsOf(ctx context.Context, projects []string) (groups []*pb.UserGroup, err error) {
+	if slices.Contains(projects, manifest.AllProjects) {
+		all, err := r.listProjects(ctx)
+		if err != nil {
+			return nil, err
+		}
+		projects = nil
+		for _, p := range all {
+			projects = append(projects, p.GetName())
+		}
+	}
+	for _, project := range projects {
+		resp, err := r.ListUserGroups(ctx, &pb.ListUserGroupsRequest{Project: project})
+		if err != nil {
+			return nil, err
+		}
+		groups = append(groups, resp.GetGroups()...)
+	}
+	return groups, nil
 }
 
 // addClusterToListing adds the pools, settings and address ranges, unless the caller may not read them

@@ -31,6 +31,7 @@ type Listing struct {
 	AddressRanges    []*pb.AddressRange
 	Networks         []*pb.ShareNetwork
 	SecurityServices []*pb.SecurityService
+	UserGroups       []*pb.UserGroup
 	// HidesBackups is set if the caller may not list backup schedules.
 	HidesBackups bool
 }
@@ -83,6 +84,10 @@ func FromListing(l Listing) *Manifest {
 		p := m.getOrAddProject(live.GetProject())
 		g.snapshots, p.groups = snapshots[[2]string{p.name, g.ref()}], append(p.groups, g)
 	}
+	for _, live := range l.UserGroups {
+		p := m.getOrAddProject(live.GetProject())
+		p.userGroups = append(p.userGroups, &userGroup{name: live.GetName(), users: live.GetUsers()})
+	}
 	m.addNetworksFromListing(l)
 	m.addClusterFromListing(l)
 	for _, p := range m.projects {
@@ -105,6 +110,7 @@ func shareFromPB(live *pb.Share, rules []*pb.AccessRule) *share {
 		live: live, kind: cairn.KindShare, name: live.GetName(), typeName: live.GetType(), protocol: live.GetProtocol(), size: live.GetSize(), network: live.GetNetwork(),
 		replicas: len(live.GetReplicas()), labels: labels{new(live.GetDescription()), live.GetMetadata()},
 		address: new(live.GetServiceAddress()), protected: new(live.GetProtected()), bootable: new(live.GetBootable()),
+		durability: live.GetDurability(), warnAt: live.WarnAtPercent,
 	}
 	if cairn.Protocol(s.protocol).Traits().Format == cairn.FormatBlock {
 		s.kind = cairn.KindVolume

@@ -77,6 +77,7 @@ func (p *project) toYAML() mapping {
 	m.addSchedule("backups", p.backups)
 	addList(m, "security_services", p.services, (*securityService).toYAML)
 	addList(m, "share_networks", p.networks, (*shareNetwork).toYAML)
+	p.encodeOffice(m)
 	for _, kind := range []cairn.Kind{cairn.KindShare, cairn.KindVolume} {
 		shares := slices.DeleteFunc(slices.Clone(p.shares), func(s *share) bool { return s.kind != kind })
 		m.add(string(kind)+"s", sequenceNode(shares, (*share).toYAML))
@@ -92,6 +93,9 @@ func (s *share) toYAML() *yaml.Node {
 	m.addString("type", s.typeName)
 	m.addString("protocol", s.protocol)
 	m.addString("network", s.network)
+	if s.isOnFileServer != nil && !*s.isOnFileServer {
+		m.addUnquoted("file_server", "false")
+	}
 	if s.replicas > 1 || s.live.GetMinCopies() > 0 { // A synchronous volume has another default.
 		m.addUnquoted("replicas", fmt.Sprint(s.replicas))
 	}
@@ -104,6 +108,12 @@ func (s *share) toYAML() *yaml.Node {
 	}
 	if *s.bootable {
 		m.addUnquoted("bootable", "true")
+	}
+	if s.durability != string(cairn.DurableAlways) {
+		m.addString("durability", s.durability)
+	}
+	if s.warnAt != nil {
+		m.addUnquoted("warn_at", fmt.Sprint(*s.warnAt))
 	}
 	if len(s.rules) > 0 {
 		m.add("rules", sequenceNode(s.rules, rule.toYAML))

@@ -80,6 +80,11 @@ type project struct {
 	groups   []*group
 	networks []*shareNetwork
 	services []*securityService
+
+	fileServer   *fileServer
+	userGroups   []*userGroup
+	userGroupsAt Position // zero if the list is omitted
+
 	// lists holds the file position of each list (shares, volumes, groups) in the project's
 	// declaration. Pruning deletes undeclared objects of a kind only if that kind has a list.
 	lists map[cairn.Kind]Position
@@ -105,6 +110,9 @@ type share struct {
 	labels
 	address             *string
 	protected, bootable *bool
+	isOnFileServer      *bool
+	durability          string
+	warnAt              *int32
 	rules               []rule
 	snapshots, backups  scheduleSpec
 	live                *pb.Share // the share as the API returned it; nil in a declaration

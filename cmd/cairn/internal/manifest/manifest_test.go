@@ -85,6 +85,20 @@ func testListing() Listing {
 	}
 }
 
+// officeListing returns a project with a file server, and a share that is older.
+func officeListing() Listing {
+	team, old := newLiveShare("team", "smb", "default", 1<<30), newLiveShare("old", "smb", "default", 1<<30)
+	team.Network, team.Durability, team.WarnAtPercent, old.Durability = "files", "flush", new(int32(0)), "always"
+	return Listing{
+		Types:  []*pb.ShareType{{Name: "default", Format: "files"}},
+		Shares: []*pb.Share{old, team}, Quotas: []*pb.Quota{{Project: "web", Limits: &pb.Amounts{Shares: 10, Bytes: -1, Snapshots: -1, SnapshotBytes: -1}}},
+		UserGroups: []*pb.UserGroup{{Project: "web", Name: "board", Users: []string{"bob"}}, {Project: "web", Name: "staff", Users: []string{"ann", "bob"}}},
+		Networks: []*pb.ShareNetwork{{Id: "id-files", Project: "web", Name: "files", SecurityServices: []*pb.AttachedService{{Name: "corp"}}, Subnets: []*pb.Subnet{
+			{Segment: &pb.Segment{Kind: string(cairn.SegmentNodes)}, Ipv4: &pb.Addressing{Cidr: "10.0.0.0/24", First: "10.0.0.240", Last: "10.0.0.240"}},
+		}}},
+	}
+}
+
 func planFromManifestText(text string, l Listing, o Options) (*Plan, error) {
 	want, err := Parse(Scope{Default: "web"}, File{"f.yaml", []byte(text)})
 	if err != nil {
@@ -94,12 +108,16 @@ func planFromManifestText(text string, l Listing, o Options) (*Plan, error) {
 }
 
 // TestExportAndPlanMatchGoldenFiles runs the data-driven commands "export" and "plan [prune]
-// [types] [member]". The output shows each change's stage and line, and "?" if its dry run may
-// fail.
+// [types] [member] [office]". The output shows each change's stage and line, and "?" if its dry run
+// may fail.
 func TestExportAndPlanMatchGoldenFiles(t *testing.T) {
 	datadriven.Walk(t, "testdata", func(t *testing.T, path string) {
 		datadriven.RunTest(t, path, func(t *testing.T, d *datadriven.TestData) string {
 			l := testListing()
+			if d.HasArg("office") {
+				l = officeListing()
+				expectNoChanges(t, exportYAML(t, l), l)
+			}
 			if d.Cmd == "export" {
 				return exportYAML(t, l)
 			}

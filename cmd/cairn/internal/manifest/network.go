@@ -44,8 +44,7 @@ type securityService struct {
 	live                     *pb.SecurityService // nil in a declaration
 }
 
-// isOfFileServer reports whether a network is that of a file server. A file declares neither, and its
-// SMB shares are on the server without naming it.
+// isOfFileServer reports whether a network is that of a file server.
 func isOfFileServer(n *pb.ShareNetwork) bool {
 	return slices.ContainsFunc(n.GetSubnets(), func(s *pb.Subnet) bool { return s.GetSegment().GetKind() == string(cairn.SegmentNodes) })
 }
@@ -237,11 +236,7 @@ func (m *Manifest) addNetworksFromListing(l Listing) {
 			continue
 		}
 		if isOfFileServer(live) {
-			for _, s := range m.getOrAddProject(live.GetProject()).shares {
-				if s.network == live.GetName() {
-					s.network = ""
-				}
-			}
+			m.getOrAddProject(live.GetProject()).addFileServer(live)
 			continue
 		}
 		n := &shareNetwork{id: live.GetId(), name: live.GetName(), description: new(live.GetDescription())}

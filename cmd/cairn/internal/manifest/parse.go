@@ -84,6 +84,10 @@ func (p *parser) parseDocument(root *yaml.Node) {
 		"share_networks": func(n *yaml.Node) {
 			p.decodeList(n, func(n *yaml.Node) { part.networks = append(part.networks, p.parseShareNetwork(n)) })
 		},
+		"file_server": func(n *yaml.Node) { part.fileServer = p.parseFileServer(n) },
+		"user_groups": func(n *yaml.Node) {
+			p.decodeList(n, func(n *yaml.Node) { part.userGroups = append(part.userGroups, p.parseUserGroup(n)) })
+		},
 		"project": p.resourceNameDecoder("project", &part.name),
 		"quota":   func(n *yaml.Node) { part.quota = p.parseQuota(n) },
 		"backups": p.backupScheduleDecoder(&part.backups, cairn.KindProject),
@@ -139,6 +143,7 @@ func (p *parser) mergeProject(doc source, part *project) {
 	for _, n := range part.networks {
 		p.recordUniqueDeclaration(n.Position, name, "share-network/"+n.name)
 	}
+	p.mergeOffice(doc, part, into)
 	into.services, into.networks = append(into.services, part.services...), append(into.networks, part.networks...)
 	into.shares, into.groups = append(into.shares, part.shares...), append(into.groups, part.groups...)
 }
@@ -239,6 +244,9 @@ func (p *parser) parseShare(n *yaml.Node, kind cairn.Kind) *share {
 	} else {
 		fields["rules"] = func(n *yaml.Node) { s.rules = p.parseRules(n) }
 		fields["network"] = p.resourceNameDecoder("share network", &s.network)
+		fields["file_server"] = p.boolDecoder(&s.isOnFileServer)
+		fields["durability"] = p.enumDecoder(&s.durability, string(cairn.DurableAlways), string(cairn.DurableOnFlush))
+		fields["warn_at"] = func(n *yaml.Node) { s.warnAt = p.parseWarnAt(n) }
 	}
 	s.source = p.decodeObject(n, string(kind), fields, "name")
 	return s

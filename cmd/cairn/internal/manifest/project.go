@@ -29,9 +29,12 @@ func (p *planner) planProject(want, have *project) {
 	pp := &projectPlanner{planner: p, want: want, have: have, shares: indexBy(have.shares, (*share).ref), pending: map[string]bool{}}
 	pp.needsQuota = p.planQuota(want.name, want.quota, have.quota)
 	pp.planNetworks()
+	pp.planUserGroups()
+	pp.pending[pendingFileServer] = want.fileServer.hasNewServices(have.fileServer)
 	for _, s := range want.shares {
 		pp.planShare(s, pp.shares[s.ref()])
 	}
+	pp.planFileServer()
 	declared := indexBy(want.shares, (*share).ref)
 	var pruned []*share
 	for _, s := range have.shares {
@@ -67,6 +70,7 @@ func (p *projectPlanner) planShareDeletion(have *share) {
 
 func (p *projectPlanner) planShare(want, have *share) {
 	s, before := p.newObjectPlanner(want.ref(), want.ref()), len(p.Changes)
+	p.checkFileServerOfShare(want, have)
 	if have == nil {
 		have = p.planShareCreation(s, want)
 	} else {
@@ -99,7 +103,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 			"size %s -> %s", formatExactSize(have.size), formatExactSize(want.size))
 	}
 	s.planShareSettings(want, &next)
-	s.planAccessRules(want, have, p.pending["share-network/"+have.network])
+	s.planAccessRules(want, have, p.pending)
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, have.snapshots)
 	s.planSchedule(want.keyPosition("backups"), "backups", want.backups, have.backups, &pb.PlanBackupsRequest{
 		Share: s.target, Project: s.project, When: want.backups.when, Keep: want.backups.keep, Repository: want.backups.repository,
@@ -138,7 +142,7 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 		p.recordError(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
 	}
 	s.isPending = p.pendingTypes[have.typeName] || p.pending["share-network/"+want.network]
-	s.addChange(want.Position, stageCreate, Create, &pb.CreateShareRequest{
+	s.addChange(want.Position, p.creationStage(want), Create, &pb.CreateShareRequest{
 		Project: s.project, Name: have.name, Format: string(storageFormatForKind(have.kind)), Size: have.size, Type: have.typeName, Protocol: have.protocol,
 		Replicas: int32(want.replicas), Zone: want.zone, Network: want.network, ServiceAddress: *have.address, Description: *have.description, Metadata: have.metadata,
 	}, "create (%s, type %s)", formatExactSize(have.size), have.typeName)
@@ -241,6 +245,12 @@ func (s *objectPlanner) planShareSettings(want, have *share) {
 	if update.Bootable != nil {
 		c.texts = append(c.texts, fmt.Sprintf("bootable %t", *want.bootable))
 	}
+	if want.durability != "" && want.durability != cmp.Or(have.durability, string(cairn.DurableAlways)) {
+		update.Durability, c.texts = want.durability, append(c.texts, "durability "+want.durability)
+	}
+	if want.warnAt != nil && (have.warnAt == nil || *have.warnAt != *want.warnAt) {
+		update.WarnAtPercent, c.texts = want.warnAt, append(c.texts, fmt.Sprintf("warn_at %d", *want.warnAt))
+	}
 	if len(c.texts) > 0 {
 		s.addChange(want.Position, stageSettings, Update, update, "%s", strings.Join(c.texts, ", "))
 	}
@@ -258,14 +268,14 @@ func (s *objectPlanner) planShareSettings(want, have *share) {
 }
 
 // planAccessRules changes access rules one by one, so that it never overwrites a rule that was
-// added concurrently. isNetworkPending is true if the plan changes the share's network.
-func (s *objectPlanner) planAccessRules(want, have *share, isNetworkPending bool) {
+// added concurrently. pending is projectPlanner.pending.
+func (s *objectPlanner) planAccessRules(want, have *share, pending map[string]bool) {
 	target := &pb.AccessTarget{Share: s.target, Project: s.project}
 	current, declared := indexBy(have.rules, rule.clientKey), indexBy(want.rules, rule.clientKey)
 	deny := func(r rule, stage Stage) {
 		s.addChange(want.keyPosition("rules"), stage, Delete, &pb.DenyAccessRequest{Target: target, Kind: r.kind, Who: r.who}, "rule %s %s", r.clientKey(), r.level)
 	}
-	mayBeRejected := isNetworkPending
+	mayBeRejected := pending["share-network/"+have.network] || pending[pendingFileServer]
 	for _, old := range have.rules {
 		if _, isDeclared := declared[old.clientKey()]; isDeclared || !s.shouldPrune() {
 			continue
@@ -290,6 +300,9 @@ func (s *objectPlanner) planAccessRules(want, have *share, isNetworkPending bool
 		}
 		if c := s.lastChange(); mayBeRejected {
 			c.dependsOn = append(c.dependsOn, cairn.ErrPrecondition)
+		}
+		if c := s.lastChange(); r.kind == string(cairn.AccessGroup) && pending["user-group/"+r.who] {
+			c.dependsOn = append(c.dependsOn, cairn.ErrNotFound)
 		}
 	}
 }
