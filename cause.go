@@ -80,6 +80,11 @@ const (
 	// The share's pool cannot take snapshots while NFS or SMB clients write. A synchronous type
 	// can. Reason: NOT_SUPPORTED.
 	CauseNeedsConversion Cause = "NEEDS_CONVERSION"
+	// The share reaches the size only by a [copy](mirrored-shares.md#growing-beyond-the-limit), and
+	// the request lacks `allow_copy`. `size` is in bytes. Reason: INVALID.
+	CauseNeedsCopy Cause = "NEEDS_COPY"
+	// That copy would delete snapshots, and the request lacks `delete_snapshots`. Reason: PRECONDITION.
+	CauseCopyDeletes Cause = "COPY_DELETES_SNAPSHOTS"
 	// The replica has data that no other replica has. Reason: IN_USE.
 	CauseDiverged Cause = "DIVERGED"
 	// The replica was active before a failover, and its node has not reported whether it has
@@ -148,6 +153,8 @@ func Causes() map[Cause][]string {
 		CauseSeveralReplicas:   {"resource"},
 		CauseNeedsOutage:       {"resource", "type", "project"},
 		CauseNeedsConversion:   {"resource", "project"},
+		CauseNeedsCopy:         {"resource", "size", "project"},
+		CauseCopyDeletes:       nil,
 		CauseDiverged:          {"resource", "project"},
 		CauseMayHaveDiverged:   {"node"},
 		CauseReplicaCorrupt:    {"resource", "node", "project"},

@@ -202,6 +202,8 @@ var eventTexts = map[string]string{
 	"share.elsewhere":        "share %s cannot be created in pool %s, so it is created in pool %s: %s",
 	"share.extend_failed":    "share %s keeps %b: %s",
 	"share.extended":         "share %s has %b",
+	"share.extended/copy":    "share %s has %b in a new volume, which is its only copy until any mirrors are in sync",
+	"share.extending/copy":   "share %s goes from %b to %b when its files are copied into a volume in pool %s, and is not served during the last pass",
 	"share.extending":        "share %s goes from %b to %b",
 	"share.failover":         "share %s: node %s takes over from node %s; up to %t of writes stay behind and are kept there",
 	"share.faulty":           "share %s: %s",

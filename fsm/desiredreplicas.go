@@ -47,7 +47,9 @@ func (v *View) isRetained(id cairn.ReplicaID) bool {
 func (v *View) reservedSize(s *cairn.Share) int64 {
 	size := s.Size
 	for r := range v.ReplicasOf(s.ID) {
-		size = max(size, r.Want.Size)
+		if !r.Want.IsConversionTarget { // A larger one counts from its switch.
+			size = max(size, r.Want.Size)
+		}
 	}
 	return size
 }

@@ -218,6 +218,8 @@ func checkReplicaInvariants(t rapid.TB, v *View) {
 				t.Errorf("replica %s has epoch %d, the active one %d", r.ID, r.Epoch, active.Epoch)
 			}
 			moves := v.Move(s.ID) != nil && v.Move(s.ID).State != cairn.TaskSucceeded && v.Move(s.ID).To == r.ID
+			// The target of a conversion shares its node with the replica that it replaces.
+			moves = moves || r.Want.IsConversionTarget || task != nil && task.Kind == cairn.TaskConvert && task.Replica == r.ID
 			if nodes[r.Node] && !moves && !s.Recovery.HasFoundReplicas { // The comparison retains one.
 				t.Errorf("share %s has two replicas on node %s", s.ID, r.Node)
 			}

@@ -39,8 +39,8 @@ func convertOperation() *Operation {
 		Steps:       []string{convertCopying, convertUnexporting, convertFinishing, convertExporting},
 		Activity:    "converting",
 		Outcome:     "available",
-		Advice:      "the share keeps its type and its data",
-		requests:    []Command{&RetypeShare{}},
+		Advice:      "the share keeps its type, its size and its data",
+		requests:    []Command{&RetypeShare{}, &SetSize{}},
 		succeeds:    "the share is served from its new volume",
 		noReturn:    "the copy is complete",
 		effect:      relocates,
@@ -51,7 +51,7 @@ func convertOperation() *Operation {
 		permanent:   permanentFaults{text: "fails, and the old replica is served again"},
 		abort:       (*Tx).abortConversion,
 		cancel:      cancellation{"yes", (*Tx).cancelConversion},
-		failover:    failoverReaction{text: "waits for the node, and copies again up to twice"},
+		failover:    failoverReaction{text: "waits for the node, and copies again up to twice; fails if a mirror takes over", takeover: (*Tx).failCopyAtTakeover},
 	}
 }
 
@@ -165,26 +165,36 @@ func (c *RetypeShare) startConversion(tx *Tx, share *cairn.Share, t *cairn.Share
 	if err := cmp.Or(tx.CheckCanConvert(share, t), tx.checkServerNotMoving(share)); err != nil {
 		return err
 	}
-	// The pool must suit an active replica of the new type, so the row gets its role afterwards.
 	converted := *share
 	converted.Type = t.Name
-	placed := &cairn.Replica{Epoch: source.Epoch, Want: cairn.ReplicaWant{Presence: cairn.Present, Size: share.Size, IsConversionTarget: true}}
-	if err := tx.placeReplica(&converted, c.To, placed, source); err != nil {
+	params, err := json.Marshal(conversionParams{t.Name, c.DesiredReplicas})
+	if err != nil {
+		return err
+	}
+	if err := tx.startConversionTask(share, &converted, c.To, &cairn.Task{ID: c.Task, Params: string(params)}); err != nil {
+		return err
+	}
+	tx.emitEvent("share.converting", share.Project, share.Ref(), share.Name, t.Name, tx.poolLabelByID(c.To.Pool))
+	return nil
+}
+
+// startConversionTask creates the target's row, and completes and starts the task. converted is the
+// share with its future type.
+func (tx *Tx) startConversionTask(share, converted *cairn.Share, to Placement, task *cairn.Task) error {
+	source := tx.Replica(share.Active)
+	// The pool must suit an active replica of the new type, so the row gets its role afterwards.
+	placed := &cairn.Replica{Epoch: source.Epoch, Want: cairn.ReplicaWant{Presence: cairn.Present, Size: max(share.Size, task.Size), IsConversionTarget: true}}
+	if err := tx.placeReplica(converted, to, placed, source); err != nil {
 		return err
 	}
 	target := *placed
 	target.Role, target.State = cairn.RoleStandby, cairn.ReplicaOutOfSync
 	putRow(tx, tx.replicas, &target)
-	params, err := json.Marshal(conversionParams{t.Name, c.DesiredReplicas})
-	if err != nil {
-		return err
-	}
-	task := &cairn.Task{ID: c.Task, Kind: cairn.TaskConvert, Replica: target.ID, Step: convertCopying, Params: string(params)}
+	task.Kind, task.Replica, task.Step = cairn.TaskConvert, target.ID, convertCopying
 	if err := tx.tryAndUndo(func() error { return tx.switchToVolume(share, task) }); err != nil {
 		return err
 	}
 	tx.startTask(share, task)
-	tx.emitEvent("share.converting", share.Project, share.Ref(), share.Name, t.Name, tx.poolLabelByID(c.To.Pool))
 	return nil
 }
 
@@ -199,6 +209,8 @@ func (r *report) advanceFileConversion(task *cairn.Task) bool {
 			return false
 		}
 		r.endTask(task, cairn.TaskSucceeded, cairn.Fault{})
+	case isExtensionByCopy(task) && isCopyingWhileServed(task) && have.Presence == cairn.Present:
+		// A primary has brief faults, as after a restart. A lasting one fails or stalls the copy.
 	case !r.isReplicaPresentAndHealthy():
 		r.abortConversion(task, cairn.TaskFailed, cmp.Or(have.Fault, cairn.Fault{Code: cairn.FaultMissing, At: r.meta.At, Message: "its data is missing"}))
 		r.desiredChanged = true
@@ -265,6 +277,9 @@ func (c *AdvanceConversion) apply(tx *Tx) (string, error) {
 	}
 	if fault.Healthy() { // The texts of the errors are not frozen. A new request returns the reason.
 		fault = cairn.Fault{Code: cairn.FaultUnsupport, At: tx.meta.At, Message: "the type no longer exists, or no longer fits the share or its quota"}
+		if isExtensionByCopy(&task) {
+			fault.Message = "the new size no longer fits its quota or pools, or one of its snapshots is in use"
+		}
 	}
 	tx.abortConversion(&task, cairn.TaskFailed, fault)
 	return string(c.Replica), nil
@@ -282,6 +297,9 @@ func (tx *Tx) setConversionStep(share *cairn.Share, task *cairn.Task, step strin
 // switchToVolume makes the target active, and gives the share its type. The leader then adds the
 // mirrors. After an error, the caller must undo its writes.
 func (tx *Tx) switchToVolume(old *cairn.Share, task *cairn.Task) error {
+	if isExtensionByCopy(task) {
+		return tx.switchToLargerVolume(old, task)
+	}
 	params, share := paramsOfConversion(task), *old
 	share.IsOnVolume, share.FormattedSize = true, tx.FormattedSizeFor(share.Size)
 	t := tx.OfferedType(params.Type)
@@ -295,19 +313,32 @@ func (tx *Tx) switchToVolume(old *cairn.Share, task *cairn.Task) error {
 	if params.Replicas < int64(minCopies) {
 		return wrapf(cairn.ErrInvalid, "%s: type %s has %s=%d, so it needs at least that many replicas, not %d", share.Ref(), t.Name, cairn.SpecMinCopies, minCopies, params.Replicas)
 	}
+	tx.activateConversionTarget(&share, task)
+	tx.requestStandbyDeletion(tx.Share(share.ID), tx.Replica(old.Active))
+	if err := cmp.Or(tx.setTypeAndReplicas(old, t, params.Replicas), tx.startMirroringConverted(share.ID, int64(minCopies))); err != nil {
+		return err
+	}
+	tx.assignAddressIfPossible(tx.Share(share.ID))
+	return nil
+}
+
+// activateConversionTarget stores the share with the target as its active replica.
+func (tx *Tx) activateConversionTarget(share *cairn.Share, task *cairn.Task) {
 	target := *tx.Replica(task.Replica)
 	target.Want.IsConversionTarget, target.Have = false, cairn.ReplicaHave{Presence: cairn.Present, Size: target.Want.Size}
 	putRow(tx, tx.replicas, &target)
-	tx.switchActiveReplica(&share, &target, cairn.Divergence{})
-	tx.requestStandbyDeletion(tx.Share(share.ID), tx.Replica(old.Active))
-	if err := cmp.Or(tx.setTypeAndReplicas(old, t, params.Replicas), tx.startMirroring(tx.Share(share.ID))); err != nil {
+	tx.switchActiveReplica(share, &target, cairn.Divergence{})
+}
+
+// startMirroringConverted creates a set whose MinCopies rises to minCopies as mirrors are admitted.
+func (tx *Tx) startMirroringConverted(id cairn.ShareID, minCopies int64) error {
+	if err := tx.startMirroring(tx.Share(id)); err != nil {
 		return err
 	}
-	set := *tx.MirrorSet(share.ID)
-	set.TargetCopies = int64(minCopies)
+	set := *tx.MirrorSet(id)
+	set.TargetCopies = minCopies
 	putRow(tx, tx.mirrorSets, &set)
-	tx.mirrored = append(tx.mirrored, share.ID)
-	tx.assignAddressIfPossible(tx.Share(share.ID))
+	tx.mirrored = append(tx.mirrored, id)
 	return nil
 }
 
@@ -322,10 +353,15 @@ func (tx *Tx) abortConversion(task *cairn.Task, state cairn.TaskState, fault cai
 		case target == nil:
 		case fault.Code == cairn.FaultMissing: // The target may have the only files left.
 			tx.dropReplica(share, target)
+		case isExtensionByCopy(task):
+			tx.shrinkAbandonedTarget(share, target)
+			tx.requestStandbyDeletion(share, tx.Replica(target.ID))
 		default:
 			tx.requestStandbyDeletion(share, target)
 		}
-		if state == cairn.TaskFailed {
+		if state == cairn.TaskFailed && isExtensionByCopy(task) {
+			tx.emitEvent("share.extend_failed", share.Project, share.Ref(), share.Name, share.Size, fault.Message)
+		} else if state == cairn.TaskFailed {
 			tx.emitEvent("share.retype_failed", share.Project, share.Ref(), share.Name, share.Type, fault.Message)
 		}
 	}

@@ -62,6 +62,10 @@ type SetSize struct {
 	Size   int64
 	Task   cairn.TaskID
 	Notify string `since:"9"` // see cairn.Task
+	// CopyTo makes Task a conversion into that replica. See NeedsCopyToGrow.
+	CopyTo Placement `since:"11"`
+	// DeletesSnapshots lets that conversion delete the share's snapshots when its copy is durable.
+	DeletesSnapshots bool `since:"11"`
 }
 
 // ResizeShare is like SetSize but infers the direction from the current size. It remains only for
@@ -118,8 +122,11 @@ func (c *SetSize) apply(tx *Tx) (string, error) {
 	if err := checkSectorMultiple(share, c.Size); err != nil {
 		return "", err
 	}
-	if err := checkGrowth(share, c.Size); err != nil {
-		return "", err
+	if c.CopyTo != (Placement{}) {
+		return string(c.Task), c.startCopy(tx, share)
+	}
+	if NeedsCopyToGrow(share, c.Size) {
+		return "", needsCopyError(share, c.Size)
 	}
 	if err := tx.checkCapability(share, cairn.CapResize); err != nil {
 		return "", err

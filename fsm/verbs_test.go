@@ -216,10 +216,14 @@ var verbs = map[string]func(*story, *args) Command{
 		return &ResizeShare{cairn.ShareID(a.positionalArg(0)), a.parseSize(a.positionalArg(1)), s.nextTaskID(a)}
 	},
 	"extend": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskExtend, a.parseSize(a.positionalArg(1)), s.nextTaskID(a), a.takeValue("notify", "")}
+		c := &SetSize{ID: cairn.ShareID(a.positionalArg(0)), Kind: cairn.TaskExtend, Size: a.parseSize(a.positionalArg(1)), Task: s.nextTaskID(a), Notify: a.takeValue("notify", "")}
+		if pool := a.takeValue("copy", ""); pool != "" {
+			c.CopyTo, c.DeletesSnapshots = Placement{"r-next", cairn.PoolID(pool)}, a.hasFlag("snapshots")
+		}
+		return c
 	},
 	"shrink": func(s *story, a *args) Command {
-		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a), ""}
+		return &SetSize{cairn.ShareID(a.positionalArg(0)), cairn.TaskShrink, a.parseSize(a.positionalArg(1)), s.nextTaskID(a), "", Placement{}, false}
 	},
 	"revert": func(s *story, a *args) Command {
 		return &RevertShare{

@@ -123,10 +123,10 @@ func (v *View) FormattedSizeFor(size int64) int64 {
 
 // checkGrowth rejects a size at which the share's file system would be slow to mount.
 func checkGrowth(s *cairn.Share, size int64) error {
-	if s.FormattedSize == 0 || (size-1)/cairn.MaxVolumeShareGrowth < s.FormattedSize {
+	if !NeedsCopyToGrow(s, size) {
 		return nil
 	}
-	return wrapf(cairn.ErrInvalid, "%s: can have at most %s, because its file system was created with %s and would be slow to mount; restore a backup as a larger share",
+	return wrapf(cairn.ErrInvalid, "%s: can have at most %s, because its file system was created with %s and would be slow to mount; create it smaller, and then extend it",
 		s.Ref(), cairn.FormatSize(cairn.MaxVolumeShareGrowth*s.FormattedSize), cairn.FormatSize(s.FormattedSize))
 }
 

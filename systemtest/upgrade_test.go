@@ -46,6 +46,7 @@ func TestUpgrade(t *testing.T) {
 		{"MirroredShare", "0.4.0", testUpgradeMirroredShare},
 		{"AfterCrash", "0.5.0", testUpgradeAfterCrash},
 		{"Witness", "0.5.0", testUpgradeWitness},
+		{"Growth", "0.5.0", testUpgradeGrowth},
 	} {
 		if slices.Contains(included, c.since) {
 			t.Run(c.name, func(t *testing.T) {

@@ -38,6 +38,8 @@ const (
 type filler interface {
 	// Fill formats the device, and calls fill with the empty directory for the share's files.
 	Fill(ctx context.Context, share cairn.ShareID, device block.Device, fill func(root string, sync func() error) error) error
+	// Root returns the directory with the files of an exported replica, or "".
+	Root(cairn.ReplicaID) string
 }
 
 // fileConversion is one attempt to copy the files of a share into a new volume. Its subject
@@ -153,25 +155,23 @@ func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCaus
 		return fmt.Errorf("this node cannot create a file system in the pool: %w", cairn.ErrNotSupported)
 	}
 	// Without the old replica, an earlier attempt's volume must not be discarded.
-	from, err := c.openSource(ctx)
-	if err != nil {
-		return fmt.Errorf("open the old replica: %w", err)
+	if err := c.useSource(ctx, mounter, true, func(*tree.Dir) error { return nil }); err != nil {
+		return err
 	}
-	defer from.Release()
 	// The metadata is created now, so that a full pool fails the conversion while the old replica exists.
 	store, err := volume.Recreate(ctx, volume.Config{Pool: pool, Replica: c.id, Specs: c.want.Specs, Writers: c.mirrorWriters}, c.buildCreateSpec())
 	if err != nil {
 		return fmt.Errorf("create the volume: %w", err)
 	}
 	device := &strictDevice{Device: store, progress: &c.progress, fail: stop}
-	err = mounter.Fill(ctx, c.want.Share.ID, device, func(root string, sync func() error) error { return c.copyFiles(ctx, from, root, sync) })
+	err = mounter.Fill(ctx, c.want.Share.ID, device, func(root string, sync func() error) error { return c.copyFiles(ctx, mounter, root, sync) })
 	if device.detach(); err == nil {
 		err = wrapError("flush the volume", store.Flush(ctx))
 	}
 	return errors.Join(err, store.Close())
 }
 
-func (c *fileConversion) copyFiles(ctx context.Context, from *tree.Dir, root string, sync func() error) error {
+func (c *fileConversion) copyFiles(ctx context.Context, mounter filler, root string, sync func() error) error {
 	to, err := tree.Open(unix.AT_FDCWD, root)
 	if err != nil {
 		return err
@@ -182,11 +182,16 @@ func (c *fileConversion) copyFiles(ctx context.Context, from *tree.Dir, root str
 		c.progress.Add(1)
 		return do(step, change)
 	})
-	if err = copyWhileServed(ctx, updater, from, to, sync); err == nil {
-		err = c.copyAfterWithdrawal(ctx, updater, to)
+	updater.IgnoresDevice = c.want.Share.IsOnVolume // The last pass has another loop device.
+	if err = c.useSource(ctx, mounter, true, func(from *tree.Dir) error { return copyWhileServed(ctx, updater, from, to, sync) }); err == nil {
+		err = c.copyAfterWithdrawal(ctx, mounter, updater, to)
 	}
 	if errors.Is(err, unix.ENOSPC) {
-		return fmt.Errorf("its files do not fit into a file system of %s; extend the share first: %w", cairn.FormatSize(c.want.Replica.Want.Size), cairn.ErrNoSpace)
+		advice := "extend the share first"
+		if c.want.Share.IsOnVolume {
+			advice = "choose a larger size"
+		}
+		return fmt.Errorf("its files do not fit into a file system of %s; %s: %w", cairn.FormatSize(c.want.Replica.Want.Size), advice, cairn.ErrNoSpace)
 	}
 	return wrapError("copy the files", err)
 }
@@ -216,7 +221,7 @@ func copyWhileServed(ctx context.Context, updater *tree.Updater, from, to *tree.
 }
 
 // copyAfterWithdrawal has the share withdrawn, and then runs the last pass.
-func (c *fileConversion) copyAfterWithdrawal(ctx context.Context, updater *tree.Updater, to *tree.Dir) error {
+func (c *fileConversion) copyAfterWithdrawal(ctx context.Context, mounter filler, updater *tree.Updater, to *tree.Dir) error {
 	c.proposeUntilAccepted(ctx, &fsm.AdvanceConversion{Node: c.cfg.Node, Replica: c.id, Attempt: c.attempt, IsPrepared: true})
 	poll := time.NewTicker(withdrawalPoll)
 	defer poll.Stop()
@@ -228,34 +233,13 @@ func (c *fileConversion) copyAfterWithdrawal(ctx context.Context, updater *tree.
 		}
 	}
 	// The pool may have been mounted again since the first pass.
-	from, err := c.openSource(ctx)
-	if err != nil {
-		return fmt.Errorf("open the old replica: %w", err)
-	}
-	defer from.Release()
-	return updater.Finish(ctx, from, to)
+	return c.useSource(ctx, mounter, false, func(from *tree.Dir) error { return updater.Finish(ctx, from, to) })
 }
 
 // canFinish ignores the withdrawal for an earlier attempt, which a lagging view may still show.
 func (c *fileConversion) canFinish() bool {
 	task := c.cfg.Viewer.View().ConversionInto(c.want.Replica)
 	return task != nil && task.Attempts == c.attempt && fsm.CanFinishConversion(task)
-}
-
-func (c *fileConversion) openSource(ctx context.Context) (*tree.Dir, error) {
-	source := c.view.Replica(c.want.Share.Active)
-	pool := c.pools()[source.Pool]
-	if pool == nil {
-		return nil, errPool
-	}
-	object, err := pool.Stat(ctx, source.ID)
-	if err != nil {
-		return nil, err
-	}
-	if !object.Ready || object.Format == cairn.FormatBlock {
-		return nil, fmt.Errorf("is not a complete directory: %w", cairn.ErrCorrupt)
-	}
-	return tree.Open(unix.AT_FDCWD, object.Root)
 }
 
 // strictDevice fails a conversion at the first failed request. The file system need not report such

@@ -43,6 +43,8 @@ func (*conversionFixture) Wrap(_ cairn.Protocol, inner drivers.Exporter) drivers
 	return primaryExporter{inner.(*memoryExporter)}
 }
 
+func (*conversionFixture) Root(cairn.ReplicaID) string { return "" }
+
 func (f *conversionFixture) Fill(ctx context.Context, _ cairn.ShareID, device block.Device, fill func(string, func() error) error) error {
 	f.fills++
 	return runWithFaults(ctx, f.faults, "fill", func() error {

@@ -106,7 +106,8 @@ func (c mirrorCluster) Dial(ctx context.Context, peer mirror.Peer) (net.Conn, er
 // readMirrorSet returns the set as one of its replicas sees it, without the snapshots.
 func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 	row := v.Replica(self)
-	if row == nil {
+	// A primary that a conversion has replaced must not take the new volume for its mirror.
+	if row == nil || row.Role != cairn.RoleActive && row.Want.Presence != cairn.Present {
 		return mirror.Set{}, errNotPrimary
 	}
 	if ended := v.EndedMirrorSet(row.Share); ended != nil {
@@ -119,7 +120,7 @@ func readMirrorSet(v *fsm.View, self cairn.ReplicaID) (mirror.Set, error) {
 	}
 	set := mirror.Set{Term: stored.Term, Version: stored.Version, MinCopies: int(stored.MinCopies), Losses: stored.CacheLosses(), NeedsRescan: stored.NeedsRescan, Size: row.Want.Size, StoredTerm: stored.StoredTerm}
 	for r := range v.ReplicasOf(row.Share) {
-		if r.ID == self || r.Want.Presence != cairn.Present {
+		if r.ID == self || r.Want.Presence != cairn.Present || r.Want.IsConversionTarget {
 			continue
 		}
 		set.Peers = append(set.Peers, mirror.Peer{

@@ -29,6 +29,9 @@ const (
 // inode's change time is the same. No client can restore that time. Nothing else may write to the
 // destination.
 type Updater struct {
+	// IgnoresDevice is for a source that is one file system, whose device can differ between passes.
+	IgnoresDevice bool
+
 	do       Do
 	versions map[uint64]fileVersion // the source of each complete copy, by the copy's inode
 	margin   time.Duration
@@ -42,7 +45,12 @@ type fileVersion struct {
 	changed int64
 }
 
-func versionOf(st *unix.Stat_t) fileVersion { return fileVersion{IDOf(st), st.Ctim.Nano()} }
+func (u *Updater) versionOf(st *unix.Stat_t) fileVersion {
+	if u.IgnoresDevice {
+		return fileVersion{ID{Inode: st.Ino}, st.Ctim.Nano()}
+	}
+	return fileVersion{IDOf(st), st.Ctim.Nano()}
+}
 
 // NewUpdater returns an Updater that calls do for each change, and for each entry that it visits.
 func NewUpdater(do Do) *Updater {
@@ -137,7 +145,7 @@ func (u *Updater) checkClock() time.Time {
 func (u *Updater) isCopyOf(copied, source *unix.Stat_t) bool {
 	u.checkClock()
 	version, isKnown := u.versions[copied.Ino]
-	return isKnown && version == versionOf(source)
+	return isKnown && version == u.versionOf(source)
 }
 
 // copyFile copies a regular file to a new one, and records the version that it had before the first
@@ -164,7 +172,7 @@ func (u *Updater) copyFile(ctx context.Context, n *Node, to *Dir) (err error) {
 		err = copyOpenFile(ctx, out, in, &st, false)
 	}
 	if err = errors.Join(err, out.Close()); err == nil && now.Sub(time.Unix(st.Ctim.Unix())) > u.margin && len(u.versions) < maxVersions {
-		u.versions[copied.Ino] = versionOf(&st)
+		u.versions[copied.Ino] = u.versionOf(&st)
 	}
 	return err
 }

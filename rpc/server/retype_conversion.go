@@ -61,7 +61,7 @@ func choosePoolForConversion(v *fsm.View, share *cairn.Share, t *cairn.ShareType
 		pool, err = placement.Place(want, candidates)
 	}
 	if err != nil {
-		return "", fmt.Errorf("%s: needs a second replica on its node to get type %s: %w", share.Ref(), t.Name, err)
+		return "", fmt.Errorf("%s: needs a second replica on its node for the copy of its files: %w", share.Ref(), err)
 	}
 	return pool.ID, nil
 }

@@ -125,19 +125,29 @@ func (s *shareService) ResizeShare(ctx context.Context, req *pb.ResizeShareReque
 	if req.GetShrink() {
 		task.Kind = cairn.TaskShrink
 	}
-	command := func(id cairn.ShareID) fsm.Command {
+	command := func(id cairn.ShareID) *fsm.SetSize {
 		return &fsm.SetSize{ID: id, Kind: task.Kind, Size: task.Size, Task: task.ID, Notify: notify}
 	}
-	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
-		func(_ *fsm.View, share *cairn.Share) (fsm.Command, error) { return command(share.ID), nil }, command)
+	var outage string
+	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
+		c := command(share.ID)
+		if outage = ""; !req.GetAllowCopy() || req.GetShrink() || !fsm.NeedsCopyToGrow(share, c.Size) {
+			return c, nil
+		}
+		outage, c.DeletesSnapshots = describeExtensionByCopy(v, share), req.GetDeleteSnapshots()
+		return c, s.planExtensionByCopy(v, share, c)
+	}, func(id cairn.ShareID) fsm.Command { return command(id) })
 	if err != nil {
 		return nil, err
+	}
+	if outage != "" {
+		task.Kind = cairn.TaskConvert
 	}
 	share, err := s.shareWithTaskPB(out, out.cmd.(*fsm.SetSize).ID, found, task)
 	if err != nil {
 		return nil, err
 	}
-	return &pb.ResizeShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB()}, nil
+	return &pb.ResizeShareResponse{Share: share, Event: out.view.LastEvent(), Task: out.taskPB(), Outage: outage}, nil
 }
 
 // shareWithTaskPB returns the API message of a share on which a task was just started. For a dry

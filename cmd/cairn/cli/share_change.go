@@ -11,15 +11,27 @@ import (
 )
 
 func (a *App) newShareExtendCmd(n shareKind) *cobra.Command {
-	return n.newCommand(a, commandSpec{
+	in, features, copyHelp := &pb.ResizeShareRequest{}, withOutput|withProject|withDryRun|withWait, ""
+	if n != volumes {
+		features, copyHelp = features|withConfirm, `
+
+The file system of a mirrored share limits its growth. Beyond that limit, --copy copies its files
+into a new one while clients work. Its node needs room for the copy. It is not served during the
+last pass, and then has a single copy until new mirrors are in sync. Snapshots cannot be copied:
+--snapshots deletes them when the copy is complete, and asks first; without a terminal, pass --yes.`
+	}
+	cmd := n.newCommand(a, commandSpec{
 		use: "extend", args: []arg{shareArg, {name: "SIZE"}}, short: "Extend a share",
-		long:     "Extend a share to SIZE, or by SIZE if it begins with a plus sign.",
+		long:     "Extend a share to SIZE, or by SIZE if it begins with a plus sign." + copyHelp,
 		example:  "cairn share extend docs 20GiB\ncairn share extend docs +2GiB",
-		features: withOutput | withProject | withDryRun | withWait,
-		run: func(ctx context.Context, r *runner, args []string) error {
-			return resizeShare(ctx, r, args, false)
-		},
+		features: features,
+		run:      func(ctx context.Context, r *runner, args []string) error { return resizeShare(ctx, r, args, in) },
 	})
+	if n != volumes {
+		cmd.Flags().BoolVar(&in.AllowCopy, "copy", false, "copy its files if its file system cannot reach SIZE")
+		cmd.Flags().BoolVar(&in.DeleteSnapshots, "snapshots", false, "with --copy: delete all its snapshots when the copy is complete")
+	}
+	return cmd
 }
 
 func (a *App) newShareShrinkCmd() *cobra.Command {
@@ -29,18 +41,22 @@ func (a *App) newShareShrinkCmd() *cobra.Command {
 		example:  "cairn share shrink docs 5GiB",
 		features: withOutput | withProject | withDryRun | withWait,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			return resizeShare(ctx, r, args, true)
+			return resizeShare(ctx, r, args, &pb.ResizeShareRequest{Shrink: true})
 		},
 	})
 }
 
-func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) error {
+func resizeShare(ctx context.Context, r *runner, args []string, in *pb.ResizeShareRequest) error {
 	name := trimKindPrefix(cairn.KindShare, args[0])
-	bytes, err := r.resolveResizeTarget(ctx, name, args[1], shrink)
+	bytes, err := r.resolveResizeTarget(ctx, name, args[1], in.GetShrink())
 	if err != nil {
 		return err
 	}
-	in := &pb.ResizeShareRequest{Mutation: r.newMutationOptions(), Share: name, Size: bytes, Shrink: shrink}
+	in.Share, in.Size = name, bytes
+	if err := r.confirmCopy(ctx, in); err != nil {
+		return err
+	}
+	in.Mutation = r.newMutationOptions()
 	resp, err := r.ResizeShare(ctx, in)
 	if err != nil {
 		return err
@@ -53,6 +69,23 @@ func resizeShare(ctx context.Context, r *runner, args []string, shrink bool) err
 		}
 	}
 	return r.print(shareView.newRowResult(share))
+}
+
+// confirmCopy announces the effects of an extension that copies the files.
+func (r *runner) confirmCopy(ctx context.Context, in *pb.ResizeShareRequest) error {
+	if in.GetDeleteSnapshots() && !in.GetAllowCopy() {
+		return usagef("%s: --snapshots needs --copy", shareNameToRef(in.GetShare()))
+	}
+	if !in.GetAllowCopy() {
+		return nil
+	}
+	in.Mutation = &pb.Mutation{DryRun: true}
+	plan, err := r.ResizeShare(ctx, in)
+	if err != nil || plan.GetOutage() == "" {
+		return err
+	}
+	r.notef("%s: warning: %s", shareRef(plan.GetShare()), plan.GetOutage())
+	return r.confirm(ctx, in.GetDeleteSnapshots(), "%s: copy its files into a volume of %s", shareRef(plan.GetShare()), cairn.FormatSize(in.GetSize()))
 }
 
 func (a *App) newShareRevertCmd(n shareKind) *cobra.Command {

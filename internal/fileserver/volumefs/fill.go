@@ -38,3 +38,11 @@ func (m *Mounter) Fill(ctx context.Context, share cairn.ShareID, device block.De
 	}
 	return f.sync(ctx)
 }
+
+// Root returns the directory with the files of an exported replica, or "" if it has no working mount.
+func (m *Mounter) Root(id cairn.ReplicaID) string {
+	if f, _ := m.findMount(id); f != nil && !f.isBroken.Load() {
+		return f.root()
+	}
+	return ""
+}

@@ -2147,9 +2147,15 @@ type ResizeShareRequest struct {
 	// True to shrink, false to extend. A size in the other direction is rejected.
 	Shrink bool `protobuf:"varint,5,opt,name=shrink,proto3" json:"shrink,omitempty"`
 	// IDs of Nova's instances. A task of the kind notify informs them after the success.
-	Notify        []string `protobuf:"bytes,6,rep,name=notify,proto3" json:"notify,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Notify []string `protobuf:"bytes,6,rep,name=notify,proto3" json:"notify,omitempty"`
+	// If the share's file system cannot reach the size, copy its files into a new one, by a task of
+	// the kind convert. The share is not served at the end of that, and then has a single copy until
+	// new mirrors are in sync.
+	AllowCopy bool `protobuf:"varint,7,opt,name=allow_copy,json=allowCopy,proto3" json:"allow_copy,omitempty"`
+	// Let that copy delete all snapshots of the share once it is complete. It cannot retain them.
+	DeleteSnapshots bool `protobuf:"varint,8,opt,name=delete_snapshots,json=deleteSnapshots,proto3" json:"delete_snapshots,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ResizeShareRequest) Reset() {
@@ -2224,6 +2230,20 @@ func (x *ResizeShareRequest) GetNotify() []string {
 	return nil
 }
 
+func (x *ResizeShareRequest) GetAllowCopy() bool {
+	if x != nil {
+		return x.AllowCopy
+	}
+	return false
+}
+
+func (x *ResizeShareRequest) GetDeleteSnapshots() bool {
+	if x != nil {
+		return x.DeleteSnapshots
+	}
+	return false
+}
+
 // ResizeShareResponse holds the share with its running task.
 type ResizeShareResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2232,7 +2252,9 @@ type ResizeShareResponse struct {
 	// Sequence number of the newest event. Pass it to FollowEvents to wait for later changes.
 	Event uint64 `protobuf:"varint,2,opt,name=event,proto3" json:"event,omitempty"`
 	// The task to pass to WaitTask. Absent in a dry run, and until all nodes are upgraded.
-	Task          *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	Task *Task `protobuf:"bytes,3,opt,name=task,proto3" json:"task,omitempty"`
+	// What the share's users must expect, if its files are copied.
+	Outage        string `protobuf:"bytes,4,opt,name=outage,proto3" json:"outage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2286,6 +2308,13 @@ func (x *ResizeShareResponse) GetTask() *Task {
 		return x.Task
 	}
 	return nil
+}
+
+func (x *ResizeShareResponse) GetOutage() string {
+	if x != nil {
+		return x.Outage
+	}
+	return ""
 }
 
 // RevertShareRequest names the snapshot to revert to.
@@ -4883,18 +4912,22 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
 	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x04 \x03(\tR\x05notes\"\xb8\x01\n" +
+	"\x05notes\x18\x04 \x03(\tR\x05notes\"\x82\x02\n" +
 	"\x12ResizeShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06shrink\x18\x05 \x01(\bR\x06shrink\x12\x16\n" +
-	"\x06notify\x18\x06 \x03(\tR\x06notify\"v\n" +
+	"\x06notify\x18\x06 \x03(\tR\x06notify\x12\x1d\n" +
+	"\n" +
+	"allow_copy\x18\a \x01(\bR\tallowCopy\x12)\n" +
+	"\x10delete_snapshots\x18\b \x01(\bR\x0fdeleteSnapshots\"\x8e\x01\n" +
 	"\x13ResizeShareResponse\x12%\n" +
 	"\x05share\x18\x01 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\x14\n" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xdc\x01\n" +
+	"\x04task\x18\x03 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x16\n" +
+	"\x06outage\x18\x04 \x01(\tR\x06outage\"\xdc\x01\n" +
 	"\x12RevertShareRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
