@@ -50,8 +50,10 @@ func TestLeaversName(t *testing.T) {
 	rejects("access allow docs user carl rw --project team", exitConflict, "earlier user")
 	o.run("user password carl --join team --password-file", o.file(password))
 	o.run("access allow docs user carl ro --project team")
-	if notes := o.run("user group add staff carl --project team"); !strings.Contains(notes, "carl can write despite its rule ro") {
-		t.Errorf("warnings = %q", notes)
+	for _, line := range []string{"user group add staff carl", "access allow docs user carl ro", "access allow docs group staff rw"} {
+		if notes := o.run(line + " --project team"); !strings.Contains(notes, "carl can write despite its rule ro") {
+			t.Errorf("%s: warnings = %q", line, notes)
+		}
 	}
 	expectDiary()
 
