@@ -81,20 +81,23 @@ func (k *clerk) workForever() {
 		changes := []fileChange{newFolder, creation, firstWrite, appending, overwriting}
 		changes = append(changes, [][]fileChange{nil, {flushing}, {writingThrough}}[n%3]...)
 		changes = append(changes, closing, backdating, renaming, deletion)
-		k.work(changes[:len(changes)-1+n%2])
+		k.work(changes[:len(changes)-1+n%2], func() {})
 	}
 }
 
-// workUntil sends nothing after the given change.
-func (k *clerk) workUntil(last fileChange) {
+// workUntil sends nothing after the given change. It sends that when all clerks are ready, so that
+// no periodic sync has time to save it.
+func (k *clerk) workUntil(last fileChange, all *sync.WaitGroup) {
+	ready := sync.OnceFunc(all.Done)
+	defer ready()
 	changes := []fileChange{newFolder, creation, firstWrite, appending, overwriting, closing, backdating, renaming, deletion}
 	if last == flushing || last == writingThrough {
 		changes[slices.Index(changes, closing)] = last
 	}
-	k.work(changes[:slices.Index(changes, last)+1])
+	k.work(changes[:slices.Index(changes, last)+1], func() { ready(); all.Wait() })
 }
 
-func (k *clerk) work(changes []fileChange) {
+func (k *clerk) work(changes []fileChange, beforeLast func()) {
 	n := len(k.documents)
 	random := rand.NewChaCha8([32]byte([]byte(fmt.Sprintf("%16s%16d", k.name, n))))
 	fill := func(at, size int) writtenRange {
@@ -111,7 +114,10 @@ func (k *clerk) work(changes []fileChange) {
 	}}
 	k.update(func() { k.documents = append(k.documents, d) })
 	var file *smb2.File
-	for _, c := range changes {
+	for i, c := range changes {
+		if i == len(changes)-1 {
+			beforeLast()
+		}
 		k.update(func() { d.acknowledged[c] = time.Time{} })
 		switch c {
 		case newFolder:

@@ -137,7 +137,7 @@ func (p *poweredSite) awaitMirrored(s *volumeShare) {
 // the quiet ones have acknowledged their last change.
 func (p *poweredSite) workUntilPowerCut(busy, quiet []*volumeShare, last []fileChange, victims []*local.Server) {
 	ctx, stop := context.WithCancel(p.ctx)
-	var running, finishing sync.WaitGroup
+	var running, preparing, finishing sync.WaitGroup
 	defer running.Wait()
 	defer stop()
 	first := len(p.clerks)
@@ -151,8 +151,9 @@ func (p *poweredSite) workUntilPowerCut(busy, quiet []*volumeShare, last []fileC
 	p.waitUntil(time.Minute, "changes that are too old to be deferred", func(context.Context) (bool, error) {
 		return !slices.ContainsFunc(clerks[len(quiet):], func(k *clerk) bool { return !k.hasFinishedBefore(time.Now().Add(-deferredLimit)) }), nil
 	})
+	preparing.Add(len(quiet))
 	for i, k := range clerks[:len(quiet)] {
-		finishing.Go(func() { k.workUntil(last[i]) })
+		finishing.Go(func() { k.workUntil(last[i], &preparing) })
 	}
 	finishing.Wait()
 
