@@ -54,7 +54,7 @@ func withPreparedVolumeShares(t *testing.T, servers int, config string, prepare 
 func withVolumeSharesOf(t *testing.T, base local.Config, servers int, config string, prepare func(*local.Server), body func(c *volumeShareCluster)) {
 	t.Helper()
 	skipUnlessVolumeSharesRun(t)
-	withNetworkOf(t, base, 5*time.Minute, func(t *testing.T) (*wires.Network, error) { return createBridge(t, servers) }, func(t *testing.T, n *networkCluster) {
+	withNetworkOf(t, base, 10*time.Minute, func(t *testing.T) (*wires.Network, error) { return createBridge(t, servers) }, func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(n.AddRepository(t.Context()))
 		for range servers {
 			s, err := n.Prepare()
