@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"time"
 
@@ -29,6 +30,7 @@ func TestLabSMB(t *testing.T) {
 	var allowed struct{ Password struct{ Password string } }
 	mustSucceed(t, json.Unmarshal([]byte(s.runCLI("access", "allow", "docs", "user", "alice", "rw", "-o", "json")), &allowed))
 	s.logPhase("share")
+	checkOfficeFiles := newOffice(s).createOfficeFiles()
 
 	dir := s.mountSMB(created.ID, "alice", allowed.Password.Password)
 	file, err := os.Create(filepath.Join(dir, "open"))
@@ -54,8 +56,32 @@ func TestLabSMB(t *testing.T) {
 	w.appendRecords(3)
 	s.logPhase(fmt.Sprintf("failover: written again %s after kill -9", time.Since(start).Round(time.Millisecond)))
 	w.verifyRecords()
+	checkOfficeFiles()
 	mustSucceed(t, old.Start())
 	mustSucceed(t, s.cluster.AwaitUp(t.Context(), old))
+}
+
+// createOfficeFiles uses the features that depend on the pool's modes and extended attributes: groups,
+// home folders, the recycle bin and resource forks. It returns a function that checks the files.
+func (o *office) createOfficeFiles() (check func()) {
+	o.addUser("ann", "default", "staff")
+	o.addUser("bob", "default", "staff,sales")
+	o.addUser("cy", "default", "staff")
+	o.run("share set docs smb:recycle_days=30 smb:large_forks=true")
+	o.run("access allow docs group staff home")
+	o.run("access allow docs user ann admin")
+	small, fork := o.file("secret"), o.file(strings.Repeat("fork", 1<<15)+"end")
+	o.expectSMB("ann", "mkdir offers; ls", "offers")
+	o.expect("ann", `^$`, "smbcacls", "//"+serviceAddress+"/docs", "offers", "-S", "ACL:sales:ALLOWED/OI|CI/CHANGE")
+	o.expectSMB("bob", fmt.Sprintf("put %s offers/q1; put %[1]s bob/diary; put %[1]s old; del old; put %[1]s font; put %s font:AFP_Resource; ls", small, fork), "font")
+	return func() {
+		for _, name := range []string{"offers/q1", "bob/diary", "#deleted/bob/old"} {
+			o.expectSMB("bob", "get "+name+" -", "secret")
+			o.expectSMB("cy", "get "+name+" -", "NT_STATUS_ACCESS_DENIED")
+		}
+		o.expectSMB("ann", "get bob/diary -", "secret")
+		o.expectSMB("cy", "get font:AFP_Resource -", "forkend")
+	}
 }
 
 // mountSMB mounts a share on the client through the service address, until the test ends.
