@@ -90,10 +90,11 @@ func (m *Meter) Run(ctx context.Context) {
 
 // RunPool measures one pool periodically until the context is done. It need not be in Pools.
 func (m *Meter) RunPool(ctx context.Context, id cairn.PoolID, driver func() drivers.Pool) {
+	var lastBurst time.Duration
 	for ctx.Err() == nil {
 		start := time.Now()
 		if pool, ok := driver().(drivers.Measurer); ok {
-			err := m.measurePool(ctx, id, pool)
+			burst, err := m.measurePool(ctx, id, pool)
 			if m.Observe != nil && ctx.Err() == nil {
 				m.Observe(id, err)
 			}
@@ -101,6 +102,9 @@ func (m *Meter) RunPool(ctx context.Context, id cairn.PoolID, driver func() driv
 				// Debug level is enough, because users see the age of each reading.
 				m.Logger.Debug("cannot measure pool usage", "pool", id, "error", err)
 			}
+			// One slow measurement was probably a stall, and must not delay the warning of a full share.
+			sleep(ctx, cooldownFactor*min(burst, lastBurst))
+			lastBurst = burst
 		}
 		sleep(ctx, m.measureInterval(id)-time.Since(start))
 	}
@@ -114,14 +118,15 @@ func (m *Meter) measureInterval(id cairn.PoolID) time.Duration {
 
 // measurePool replaces a pool's readings, and then scans the files of replicas and snapshots whose
 // size the driver does not report. Their previous readings remain until the scan finishes.
-func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.Measurer) error {
+// It returns the duration of its work since the last pause.
+func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.Measurer) (time.Duration, error) {
 	start := time.Now()
 	measureCtx, cancel := context.WithTimeout(ctx, measureTimeout)
 	all, err := pool.Measure(measureCtx)
 	unmeasured, usedErr := m.measureMounted(measureCtx, all)
 	cancel()
 	if err != nil {
-		return err
+		return 0, err
 	}
 	for _, c := range m.replaceReadings(id, all, unmeasured) {
 		if took := time.Since(start); took >= minBurst {
@@ -130,15 +135,14 @@ func (m *Meter) measurePool(ctx context.Context, id cairn.PoolID, pool drivers.M
 		}
 		size, err := calls.Do(ctx, &m.scans, string(id), func() (tree.Size, error) { return tree.SizeOf(ctx, unix.AT_FDCWD, c.files) })
 		if ctx.Err() != nil {
-			return ctx.Err()
+			return 0, ctx.Err()
 		}
 		// On an error the directory was just removed or is unreadable, and the old reading remains.
 		if err == nil {
 			m.storeReading(id, c.at, Reading{size.Used, drivers.Unknown, time.Now()})
 		}
 	}
-	sleep(ctx, cooldownFactor*time.Since(start))
-	return usedErr
+	return time.Since(start), usedErr
 }
 
 // measureMounted replaces the sizes of the replicas that Used knows. It returns those for which Used

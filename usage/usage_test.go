@@ -46,7 +46,7 @@ func TestMeasurementsTakeATenthOfTheTime(t *testing.T) {
 	for _, test := range []struct {
 		takes time.Duration
 		want  int64
-	}{{time.Millisecond, 360}, {time.Second, 360}, {10 * time.Second, 36}, {time.Minute, 6}} {
+	}{{time.Millisecond, 360}, {time.Second, 360}, {10 * time.Second, 37}, {time.Minute, 7}} {
 		synctest.Test(t, func(t *testing.T) {
 			s := &fakePool{latency: test.takes, result: func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) { return nil, nil }}
 			if runMeter(t, s, time.Hour-time.Millisecond); s.callCount.Load() != test.want {
@@ -54,6 +54,21 @@ func TestMeasurementsTakeATenthOfTheTime(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOneStallDelaysNoMeasurement(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &fakePool{}
+		s.result = func() (map[cairn.ReplicaID]drivers.ReplicaUsage, error) {
+			if s.callCount.Load() == 2 {
+				sleep(t.Context(), time.Minute)
+			}
+			return nil, nil
+		}
+		if runMeter(t, s, minInterval+time.Minute+time.Second); s.callCount.Load() != 3 {
+			t.Errorf("%d measurements, want a third one right after the stall", s.callCount.Load())
+		}
+	})
 }
 
 // TestOldReadingsSurviveErrors checks that the last reading and its timestamp remain when a pool
