@@ -135,7 +135,8 @@ func freeNames(dir, live *tree.Dir, names []string, areFolders bool) error {
 	const maxWithPrefix, maxTail = 240, 200
 	for _, name := range names {
 		st, err := live.Lstat(name)
-		if err == nil && (tree.IsDir(&st) != areFolders || !areFolders && len(name) > maxWithPrefix) {
+		// A namesake can come and go between two checks, so a long name does not wait for one.
+		if !areFolders && len(name) > maxWithPrefix || err == nil && tree.IsDir(&st) != areFolders {
 			if st, err = dir.Lstat(name); err == nil {
 				tail := strings.ToValidUTF8(name[max(0, len(name)-maxTail):], "")
 				err = unix.Renameat(dir.FD(), name, dir.FD(), fmt.Sprintf("Copy #%d of %s", st.Ino, tail))

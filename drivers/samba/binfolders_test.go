@@ -40,11 +40,11 @@ func TestRecycleBinFreesNames(t *testing.T) {
 	write := func(name string) error { return alice.WriteFile(name, nil, 0o666) }
 	must(t, errors.Join(write("a"), alice.Remove("a"), alice.Mkdir("a", 0o777), write(`a\f`)))
 	must(t, errors.Join(alice.Mkdir("b", 0o777), write(`b\f`), alice.RemoveAll("b"), write("b")))
-	must(t, errors.Join(write(long), alice.Remove(long), write(long)))
+	must(t, errors.Join(write(long), alice.Remove(long)))
 	for _, pattern := range []string{"Copy * of a", "Copy * of b/f", "Copy * of 日*.txt"} {
 		s.awaitInBin(pattern, 0)
 	}
-	for _, name := range []string{"a/f", "b", long} {
+	for _, name := range []string{"a/f", "b"} {
 		must(t, alice.Remove(name))
 		s.awaitInBin(name, 0)
 	}
