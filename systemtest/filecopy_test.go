@@ -128,7 +128,7 @@ func TestImportIntoSMBShare(t *testing.T) {
 		o.put("Notice", 0o644, 3001, 4002, "for all")
 		o.mustSucceed(unix.Mkfifo(filepath.Join(o.source, "pipe"), 0o600))
 		command := "share import docs " + o.source + oldNames
-		o.expect(command, exitPrecondition, "5 copied", "2 not copied", "/leaver: user 3009 is not in the project", "/pipe: is a device", "/notice: its name differs only in case")
+		o.expect(command, exitPrecondition, "5 copied", "2 not copied", "/leaver: user 3009 is not in the project", "--map-user 3009=NAME", "/pipe: is a device", "/notice: its name differs only in case")
 		o.expectReaders("sales/offer", "first offer", "ann", "bob")
 		o.expectReaders("review", "for cy", "ann", "cy")
 		o.expectReaders("notice", "for all", "ann", "bob", "cy")
@@ -274,6 +274,59 @@ func TestRestoreFilesIntoSMBShare(t *testing.T) {
 			o.as("dee", "smbclient", "-c", "deltree cy-old")
 			o.expect(restore+"missing", exitNotFound, "path missing")
 		}
+	})
+}
+
+// TestCopiesStayBehindClosedFolders imports and restores open files into folders that are closed now.
+func TestCopiesStayBehindClosedFolders(t *testing.T) {
+	t.Parallel()
+	withVolumeShares(t, 1, func(c *volumeShareCluster) {
+		o := newMovingOffice(c, cairn.LocalShareType)
+		o.as("bob", "smbclient", "-c", "mkdir vault; mkdir vault/sub; mkdir most; put "+o.file("secret")+" vault/sub/old; put "+o.file("secret")+" open")
+		o.run("snapshot create docs before")
+		o.run("backup create docs --to " + local.Repository)
+		o.as("dee", "smbcacls", "vault", "-S", "ACL:ann:ALLOWED/OI|CI/FULL,ACL:cy:ALLOWED/OI|CI/READ")
+		o.as("dee", "smbcacls", "most", "-S", "ACL:sales:DENIED/OI|CI/FULL,ACL:Everyone:ALLOWED/OI|CI/FULL")
+		for _, restore := range []string{"snapshot restore-files docs before ", "backup restore-files " + local.Repository + " docs "} {
+			o.expect(restore+"vault/sub/old --replace", 0, "/vault: is closed to some users")
+			o.expect(restore+"open --to vault/sub/moved --replace", 0)
+			o.expectReaders("vault/sub/old", "secret", "ann", "cy")
+			o.expectReaders("vault/sub/moved", "secret", "ann", "cy")
+		}
+		o.expectOutput(o.as("cy", "smbclient", "-c", "put "+o.file("x")+" vault/sub/old"), "NT_STATUS_ACCESS_DENIED")
+
+		o.put("first", 0o755, 0, 0, "")
+		o.put("first/hr", 0o700, 3001, 4001, "")
+		o.put("first/hr/budget", 0o644, 3001, 4001, "of hr")
+		o.put("second", 0o755, 0, 0, "")
+		o.put("second/pay", 0o644, 3002, 4001, "secret")
+		o.put("second/._pay", 0o644, 3002, 4001, "a fork")
+		first, second := "share import docs "+o.source+"/first"+oldNames, "share import docs "+o.source+"/second"+oldNames
+		o.expect(first, 0)
+		for to, readers := range map[string][]string{"hr": {"ann"}, "hr/2025": {"ann"}, "vault": {"ann", "cy"}, "vault/sub/new": {"ann", "cy"}, "most": {"cy"}} {
+			o.expect(second+" --replace --to "+to, 0, "is closed to some users", "smb:large_forks=true")
+			o.expectReaders(to+"/pay", "secret", readers...)
+		}
+		o.expectOutput(o.as("bob", "smbclient", "-c", "ls hr/*"), "NT_STATUS_ACCESS_DENIED")
+		o.expectOutput(o.as("bob", "smbclient", "-c", "ls hr/2025/*"), "NT_STATUS_ACCESS_DENIED")
+		o.as("bob", "smbcacls", "vault/pay", "-S", "ACL:bob:ALLOWED/0/FULL") // He owns it.
+		o.expectReaders("vault/pay", "secret", "ann", "cy")
+
+		o.put("second/budget", 0o644, 0, 0, "other")
+		o.expect(second+" --to hr", exitConflict, "/hr/budget: the share has a file of that name that was imported from another place", "2 unchanged")
+		o.expect("share import docs "+o.source+"/first/hr --to hr"+oldNames, 0, "1 unchanged")
+		o.mustSucceed(os.Chmod(o.source+"/first/hr", 0o750))
+		o.expect(first, 0, "/hr: gets the rights of the original, which admit further users")
+		o.expectReaders("hr/budget", "of hr", "ann", "bob")
+
+		// An administrator closes an imported folder before the last import.
+		o.as("dee", "smbcacls", "hr/budget", "-S", "ACL:cy:ALLOWED/0/FULL")
+		o.as("dee", "smbcacls", "hr", "-S", "ACL:cy:ALLOWED/OI|CI/FULL")
+		o.put("first/hr/@GMT-2020.01.01-00.00.00", 0o644, 3001, 4001, "odd")
+		o.expect(first, 0, "1 unchanged", "stands for a previous version")
+		o.expect(first+" --replace", 0)
+		o.expectReaders("hr/budget", "of hr")
+		o.expect("snapshot restore-files docs before vault --replace", 0, "/vault: gets the rights of the original")
 	})
 }
 

@@ -170,7 +170,7 @@ func (f *Files) restoreLocal(ctx context.Context, request *pb.RestoreFilesReques
 			}
 		}
 		restore := func(source filecopy.Source) error {
-			return filecopy.Restore(ctx, to, source, request, adopt, sendUntilDone(ctx, send))
+			return filecopy.Restore(ctx, to, describeProject(v, share), source, request, adopt, sendUntilDone(ctx, send))
 		}
 		if request.GetSnapshot() == "" {
 			source, err := f.Shares.OpenBackup(ctx, request.GetRepository(), request.GetId())

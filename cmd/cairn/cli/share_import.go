@@ -31,11 +31,12 @@ func (a *App) newShareImportCmd() *cobra.Command {
 		use: "import", args: []arg{shareArg, {name: "DIR"}}, short: "Copy a directory of this machine into a share",
 		long: `Copy the contents of a directory into an SMB or NFS share, with times, owners, groups and access
 lists. Clients can use the share meanwhile. Repeat the command to continue, or to copy the changes.
-It deletes nothing, and leaves a file alone that a user has changed in the share.
+It deletes nothing, and leaves a file alone that a user has changed or that is from another source.
 
 In an SMB share, owners and groups become the project's users and groups of the same name, as this
-machine's /etc/passwd and /etc/group have it. Unknown ones lose their access. An NFS share keeps the
-numbers. The command names everything that it cannot copy, and then fails.`,
+machine's /etc/passwd and /etc/group have it. The SIDs in Windows access lists need --map-user or
+--map-group. Unknown ones lose their access. An NFS share keeps the numbers. The command names
+everything that it cannot copy, and then fails.`,
 		example: `
 cairn share import docs /mnt/nas/docs
 cairn share import docs /mnt/nas/sales --to sales --map-user 1026=ann --map-group users=staff`,
@@ -67,7 +68,7 @@ cairn share import docs /mnt/nas/sales --to sales --map-user 1026=ann --map-grou
 			})
 		},
 	})
-	o.register(cmd, "directory in the share that gets the files (default: its root)", "also replace files that users have changed or created in the share")
+	o.register(cmd, "directory in the share that gets the files (default: its root)", "also replace files that users have changed or created, or that are from another source")
 	cmd.Flags().StringToStringVar(&users, "map-user", nil, "give a source's user, by name, number or SID, another name: `OLD=NEW`; repeatable")
 	cmd.Flags().StringToStringVar(&groups, "map-group", nil, "the same for a group: `OLD=NEW`; NEW can be everyone")
 	cmd.Flags().StringArrayVar(&exclude, "exclude", nil, "omit files and directories whose name matches the `PATTERN`; repeatable")
@@ -165,7 +166,8 @@ func (r *runner) showCopy(ctx context.Context, ref string, o copyOptions, run fu
 const restoreFilesHelp = `
 with its owners, access lists, times and streams. Clients can use the share meanwhile. Missing
 directories above PATH get their old rights. Files that exist with another size or time stay as
-they are, and the command then fails. It deletes nothing. The share must be an SMB or NFS share.`
+they are, and the command then fails. It deletes nothing. The share must be an SMB or NFS share.
+Users who cannot enter a folder today get no access to what is restored into it.`
 
 func (a *App) newSnapshotRestoreFilesCmd() *cobra.Command {
 	var o copyOptions

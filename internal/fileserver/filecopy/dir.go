@@ -12,7 +12,7 @@ import (
 )
 
 func (w *writer) placeDir(parent *folder, name string, want *pb.FileEntry, below *scope, exists bool) (err error) {
-	f := &folder{path: path.Join(parent.path, name), scope: below, want: want}
+	f := &folder{path: path.Join(parent.path, name), scope: below, gate: parent.gate, want: want}
 	if !exists {
 		parent.isChanged.Store(true)
 		f.isChanged.Store(true)
@@ -22,9 +22,14 @@ func (w *writer) placeDir(parent *folder, name string, want *pb.FileEntry, below
 			f.dir.Release()
 		}
 	}
-	if err == nil {
-		w.push(f)
+	if err != nil {
+		return err
 	}
+	// The scope of an import already has the rights that the import sets.
+	if f.want == nil || w.original != nil {
+		err = w.readGate(f, w.original)
+	}
+	w.push(f)
 	return err
 }
 
@@ -84,6 +89,9 @@ func (w *writer) mergeDir(f *folder, want *pb.FileEntry, below *scope) error {
 	}
 	if f.scope, f.want = below, want; next == keepSame {
 		return nil
+	}
+	if w.mayWiden(want, have) && w.policy.hasOtherEntries(f.dir, want) {
+		w.warn(f.path, "gets the rights of the original, which admit further users; check the other files in it")
 	}
 	f.isChanged.Store(true)
 	return w.applyRights(f.dir.FD(), want, have)

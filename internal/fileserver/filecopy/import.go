@@ -21,10 +21,13 @@ import (
 )
 
 const (
-	// importTag has three digests: of the source's size and time, of the rights that the import wanted,
-	// and of the size, time and rights that the share then had. No client can set it.
+	// importTag has four digests: of the source's size and time, of the rights that the import wanted,
+	// of the size, time and rights that the share then had, and of the source's location. No client
+	// can set it.
 	importTag   = "trusted.cairn.import"
 	digestBytes = 8
+	// sourceAttribute of the first entry has the location of the imported directory.
+	sourceAttribute = "cairn.source"
 	// maxBatchEntries bounds the directories that wait for data, each of which is open.
 	maxBatchEntries = 256
 )
@@ -34,8 +37,8 @@ func isComparedAttribute(name string) bool { return isCopiedAttribute(name) || n
 // importer is the policy of an import.
 type importer struct {
 	*writer
-	mapper *mapper // nil for an NFS share
-	target string
+	source, target   string
+	hasReportedForks bool
 
 	receive func() (*pb.ImportFilesRequest, error)
 	parts   []*pb.FilePart // received, and not yet read
@@ -49,14 +52,12 @@ func Import(ctx context.Context, share Share, target *pb.ImportTarget, project P
 	if err != nil {
 		return err
 	}
-	w, err := newWriter(ctx, share, target.GetReplace())
+	w, err := newWriter(ctx, share, project, target.GetReplace())
 	if err != nil {
 		return err
 	}
 	im := &importer{writer: w, target: path.Join(to...), receive: receive}
-	if w.policy = im; share.IsSMB {
-		im.mapper = newMapper(project, target, w.warn)
-	}
+	w.policy, w.mapper.target = im, target
 	if err = w.enter(to[:max(len(to)-1, 0)]); err == nil {
 		err = im.run(send)
 	}
@@ -109,6 +110,9 @@ func (im *importer) copyBatch(entries []*pb.FileEntry, isFirst bool, send func(*
 		names, err := SplitPath(name)
 		if isTop := isFirst && i == 0; err != nil || strings.Join(names, "/") != name || len(name) > maxPathBytes || isTop != (name == "") || isTop && !isDir(e) {
 			return fmt.Errorf("path %s: want the directory first, and then plain paths below it: %w", tree.Short(name), cairn.ErrInvalid)
+		}
+		if name == "" {
+			im.source = string(e.GetAttributes()[sourceAttribute])
 		}
 		p, err := im.add(path.Join(im.target, name), e)
 		if err != nil {
@@ -165,6 +169,7 @@ func (r *partReader) Read(p []byte) (int, error) {
 
 func (im *importer) translate(at string, e *pb.FileEntry, parent *scope) (*pb.FileEntry, *scope, error) {
 	want := im.sanitize(at, e)
+	want.Path = []byte(path.Join(im.source, string(e.GetPath())))
 	list, hasList := want.Attributes[samba.ListAttribute]
 	if e.GetHasUnknownList() || hasList && !im.IsSMB && !isOpenList(list) {
 		im.warn(at, "its access list cannot be converted, so only its owner has access")
@@ -183,8 +188,14 @@ func (im *importer) translate(at string, e *pb.FileEntry, parent *scope) (*pb.Fi
 		return nil, nil, errors.New("is a symbolic link, which SMB shares do not have")
 	case strings.EqualFold(first, samba.RecycleBinName):
 		return nil, nil, errors.New("its name is reserved for the recycle bin")
+	case strings.HasPrefix(path.Base(at), "@GMT-"):
+		im.warn(at, "clients may be unable to open it, because such a name stands for a previous version; rename it in the source")
 	case isMangled:
 		im.warn(at, "Windows does not allow its name, so clients see a generated one")
+	}
+	if isFile(e) && strings.HasPrefix(path.Base(at), samba.ForkFilePrefix) && !im.hasForkFiles && !im.hasReportedForks {
+		im.hasReportedForks = true
+		im.warn(at, "files with such names can hold resource forks, which Macs see only after you give the share the option smb:large_forks=true")
 	}
 	below, err := im.mapper.convert(at, want, parent)
 	return want, below, err
@@ -192,20 +203,22 @@ func (im *importer) translate(at string, e *pb.FileEntry, parent *scope) (*pb.Fi
 
 func (im *importer) compare(at string, want, have *pb.FileEntry) (action, error) {
 	tag := have.GetAttributes()[importTag]
-	hasTag := len(tag) == 3*digestBytes
+	isImported, hasTag := len(tag) > 0, isTagOf(tag, want.GetPath())
 	if !hasTag {
-		tag = make([]byte, 3*digestBytes)
+		tag = make([]byte, 4*digestBytes)
 	}
 	isSameData := bytes.Equal(tag[:digestBytes], digestData(want))
 	isSame := isSameData && bytes.Equal(tag[digestBytes:2*digestBytes], digestRights(want))
-	isUntouched := bytes.Equal(tag[2*digestBytes:], digestState(have))
+	isUntouched := bytes.Equal(tag[2*digestBytes:3*digestBytes], digestState(have))
 	switch {
 	case isUntouched && isSame:
 		return keepSame, nil
-	case isUntouched && isSameData, isDir(want) && hasTag && im.shouldReplace:
+	case isUntouched && isSameData:
 		return updateRights, nil
 	case isDir(want) && !im.IsSMB:
 		return keepForeign, im.checkStillClosed(want, have)
+	case isDir(want) && hasSameList(want, have):
+		return keepSame, nil
 	case isDir(want):
 		if !isSame {
 			im.warn(at, "keeps the rights that it has in the share")
@@ -215,10 +228,27 @@ func (im *importer) compare(at string, want, have *pb.FileEntry) (action, error)
 		return replaceData, nil
 	case isSame: // Only the share has changes.
 		return keepSame, nil
+	case isSameData && im.IsSMB && (im.top().gate != nil || im.top().want == nil && im.top().path != ""):
+		return keepSame, nil // The wanted rights also depend on the folders of the share.
 	case hasTag:
 		return 0, conflictError("it has changed both in the source and in the share")
+	case isImported:
+		return 0, conflictError("the share has a file of that name that was imported from another place")
 	}
 	return 0, conflictError("the share has a file of that name that no import has written")
+}
+
+func isTagOf(tag, source []byte) bool {
+	return len(tag) == 4*digestBytes && bytes.HasSuffix(tag, digest(source))
+}
+
+func (im *importer) hasOtherEntries(dir *tree.Dir, want *pb.FileEntry) bool {
+	names, err := dir.Names()
+	return err != nil || slices.ContainsFunc(names, func(name string) bool {
+		tag := make([]byte, 4*digestBytes)
+		_, err := unix.Lgetxattr(procPath(dir.FD())+"/"+name, importTag, tag)
+		return err != nil || !isTagOf(tag, []byte(path.Join(string(want.GetPath()), name)))
+	})
 }
 
 // finish records the state that the file system reports, which can round times and merge ACLs.
@@ -230,7 +260,7 @@ func (im *importer) finish(fd int, want *pb.FileEntry) error {
 	if old := have.GetAttributes()[importTag]; old != nil { // A client can have written to it just now.
 		have.Size, have.Modified, have.ModifiedNanos = want.GetSize(), want.GetModified(), want.GetModifiedNanos()
 	}
-	return unix.Fsetxattr(fd, importTag, slices.Concat(digestData(want), digestRights(want), digestState(have)), 0)
+	return unix.Fsetxattr(fd, importTag, slices.Concat(digestData(want), digestRights(want), digestState(have), digest(want.GetPath())), 0)
 }
 
 func digest(values ...any) []byte {

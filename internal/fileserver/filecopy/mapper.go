@@ -23,6 +23,8 @@ const (
 	creatorOwner  = "\x01\x01\x00\x00\x00\x00\x00\x03\x00\x00\x00\x00"
 	ownerRights   = "\x01\x01\x00\x00\x00\x00\x00\x03\x04\x00\x00\x00"
 	authenticated = "\x01\x01\x00\x00\x00\x00\x00\x05\x0b\x00\x00\x00"
+	domainPrefix  = "\x01\x05\x00\x00\x00\x00\x00\x05\x15\x00\x00\x00"
+	unixUser      = "\x01\x02\x00\x00\x00\x00\x00\x16\x01\x00\x00\x00" // followed by the ID
 
 	rightReadData    = 0x1
 	rightExecute     = 0x20 // for a directory: to enter it
@@ -130,12 +132,19 @@ func (m *mapper) reportUnknown(at, kind, id string) {
 	if kind == "group" || name == "" && kind != "user" {
 		name = m.target.GetGroups()[id]
 	}
+	advice := fmt.Sprintf("add it, or pass --map-%s %s=NAME", kind, id)
+	switch {
+	case kind == "user or group" && strings.HasSuffix(id, "-513"):
+		advice = fmt.Sprintf("it stands for all users of the old server: pass --map-group %s=everyone", id)
+	case kind == "user or group":
+		advice = "pass it to --map-user or --map-group (on a Samba server, pdbedit -Lv shows the users' SIDs)"
+	}
 	if name != "" {
 		id = fmt.Sprintf("%s (%s)", tree.Short(name), id)
 	}
 	if key := kind + " " + id; !m.reported[key] && len(m.reported) < maxReported {
 		m.reported[key] = true
-		m.warn(at, "%s is not in the project, and loses its access here and elsewhere", key)
+		m.warn(at, "%s is not in the project, and loses its access here and elsewhere; %s, and repeat the import", key, advice)
 	}
 }
 
@@ -183,19 +192,11 @@ func (m *mapper) convert(at string, e *pb.FileEntry, parent *scope) (below *scop
 	} else if list, below, err = m.convertPOSIX(at, e, parent); err != nil {
 		return nil, err
 	}
-	if len(m.limit(list.Owner, parent.reach)) == 0 { // An owner could otherwise change the list.
-		list.Entries = append(list.Entries, samba.ListEntry{SID: ownerRights, Rights: rightReadControl})
+	if len(m.limit(list.Owner, parent.reach)) == 0 {
+		limitOwner(&list)
 	}
-	if isDir(e) && !slices.ContainsFunc(list.Entries, func(e samba.ListEntry) bool { return e.Type == typeAllow && e.Flags&flagPassToFiles != 0 }) {
-		// Samba would open new files to Everyone.
-		list.Entries = append(list.Entries, samba.ListEntry{SID: creatorOwner, Flags: flagsPassOn | flagInheritOnly, Rights: rightsFull})
-	}
-	if len(list.Entries) == 0 {
-		list.Entries = []samba.ListEntry{{SID: m.root, Rights: rightsFull}}
-	}
-	const maxListBytes = 60 << 10
-	if value = list.Encode(); len(value) > maxListBytes {
-		return nil, errors.New("its access list has too many entries")
+	if value, err = m.encode(list, isDir(e)); err != nil {
+		return nil, err
 	}
 	maps.DeleteFunc(e.Attributes, func(name string, _ []byte) bool { return !strings.HasPrefix(name, "user.") || name == "user.SAMBA_PAI" })
 	e.Attributes[samba.ListAttribute], e.Uid, e.Gid = value, m.uids[list.Owner], cairn.LoginGID
@@ -203,6 +204,29 @@ func (m *mapper) convert(at string, e *pb.FileEntry, parent *scope) (below *scop
 		e.Mode |= 0o111
 	}
 	return below, nil
+}
+
+// limitOwner takes the owner's implicit right to change the list.
+func limitOwner(list *samba.List) {
+	if limit := (samba.ListEntry{SID: ownerRights, Rights: rightReadControl}); !slices.Contains(list.Entries, limit) {
+		list.Entries = append(list.Entries, limit)
+	}
+}
+
+// encode adds the entries without which Samba would open a file, or a directory's new files, to all.
+func (m *mapper) encode(list samba.List, isDir bool) ([]byte, error) {
+	if isDir && !slices.ContainsFunc(list.Entries, func(e samba.ListEntry) bool { return e.Type == typeAllow && e.Flags&flagPassToFiles != 0 }) {
+		list.Entries = append(list.Entries, samba.ListEntry{SID: creatorOwner, Flags: flagsPassOn | flagInheritOnly, Rights: rightsFull})
+	}
+	if len(list.Entries) == 0 {
+		list.Entries = []samba.ListEntry{{SID: m.root, Rights: rightsFull}}
+	}
+	const maxListBytes = 60 << 10
+	value := list.Encode()
+	if len(value) > maxListBytes {
+		return nil, errors.New("its access list has too many entries")
+	}
+	return value, nil
 }
 
 // findOwners maps the Unix owner and group. Root replaces an unknown owner.

@@ -40,7 +40,7 @@ type restorer struct {
 
 // Restore copies the requested path into the share, and sends reports meanwhile. adopt converts
 // each restored file or directory, and may be nil.
-func Restore(ctx context.Context, share Share, source Source, request *pb.RestoreFilesRequest, adopt func(fd int) error, send func(*pb.CopyReport) error) error {
+func Restore(ctx context.Context, share Share, project Project, source Source, request *pb.RestoreFilesRequest, adopt func(fd int) error, send func(*pb.CopyReport) error) error {
 	from, err := SplitPath(string(request.GetPath()))
 	to := from
 	if err == nil && len(request.GetTo()) > 0 {
@@ -49,7 +49,7 @@ func Restore(ctx context.Context, share Share, source Source, request *pb.Restor
 	if err != nil {
 		return err
 	}
-	w, err := newWriter(ctx, share, request.GetReplace())
+	w, err := newWriter(ctx, share, project, request.GetReplace())
 	if err != nil {
 		return err
 	}
@@ -69,6 +69,16 @@ func (r *restorer) run(from, to []string) error {
 	}
 	if len(to) == 0 && len(from) > 0 {
 		return fmt.Errorf("destination: is the root of the share; give the full new path: %w", cairn.ErrInvalid)
+	}
+	if r.top().gate != nil {
+		root, err := r.source.Stat(r.ctx, "")
+		if err != nil {
+			return err
+		}
+		r.top().gate = nil
+		if err := r.readGate(r.top(), root); err != nil {
+			return err
+		}
 	}
 	if err := r.prepareParents(from[:max(len(from)-1, 0)], to[:max(len(to)-1, 0)]); err != nil || r.skipped != "" {
 		return err
@@ -148,7 +158,13 @@ func (r *restorer) reportIfDue() error {
 }
 
 func (r *restorer) translate(at string, e *pb.FileEntry, _ *scope) (*pb.FileEntry, *scope, error) {
-	return r.sanitize(at, e), nil, nil
+	r.original = r.sanitize(at, e)
+	return r.original, nil, nil
+}
+
+func (r *restorer) hasOtherEntries(dir *tree.Dir, _ *pb.FileEntry) bool {
+	names, err := dir.Names()
+	return err != nil || len(names) > 0
 }
 
 func (r *restorer) compare(at string, want, have *pb.FileEntry) (action, error) {
@@ -156,7 +172,7 @@ func (r *restorer) compare(at string, want, have *pb.FileEntry) (action, error) 
 	case isDir(want) && r.shouldReplace && len(at) >= len(r.target) && at != "":
 		return updateRights, nil
 	case isDir(want):
-		return keepForeign, r.checkStillClosed(want, have)
+		return keepForeign, r.checkStillClosed(r.original, have)
 	case r.shouldReplace:
 		return replaceData, nil
 	}
@@ -177,13 +193,17 @@ func (r *restorer) finish(fd int, _ *pb.FileEntry) error {
 
 // checkStillClosed rejects an existing directory that would expose the files of a closed one.
 func (w *writer) checkStillClosed(want, have *pb.FileEntry) error {
-	const groupEnters = unix.S_IXGRP
-	hasSameGroup := want.GetMode()&groupEnters != 0 && want.GetGid() == have.GetGid() && bytes.Equal(want.GetAttributes()[accessACL], have.GetAttributes()[accessACL])
-	keepsMode := w.isClosedByMode(have) && (have.GetUid() == want.GetUid() || have.GetUid() == 0) && (have.GetMode()&groupEnters == 0 || hasSameGroup)
-	if w.isClosedByMode(want) && !keepsMode || w.isClosedByList(want) && !w.isClosedByList(have) {
+	if w.isClosedByMode(want) && !w.keepsMode(want, have) || w.isClosedByList(want) && !w.isClosedByList(have) {
 		return errors.New("the share has a directory of that name that is open to other users than the original; close it, or copy the directory to a new path")
 	}
 	return nil
+}
+
+// keepsMode reports whether the mode of have keeps out all whom that of the closed want does.
+func (w *writer) keepsMode(want, have *pb.FileEntry) bool {
+	const groupEnters = unix.S_IXGRP
+	hasSameGroup := want.GetMode()&groupEnters != 0 && want.GetGid() == have.GetGid() && bytes.Equal(want.GetAttributes()[accessACL], have.GetAttributes()[accessACL])
+	return w.isClosedByMode(have) && (have.GetUid() == want.GetUid() || have.GetUid() == 0) && (have.GetMode()&groupEnters == 0 || hasSameGroup)
 }
 
 func (w *writer) isClosedByMode(e *pb.FileEntry) bool {

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 	"unicode/utf8"
@@ -149,6 +151,9 @@ func (s *Sender) visit(dir *tree.Dir, name, at string) (into bool, _ error) {
 		}
 		return addRemoteList(fd, e)
 	})
+	if err == nil && at == "" {
+		err = addLocation(s.Root, e)
+	}
 	if err == nil {
 		e.Path = []byte(at)
 		err = checkLimits(e)
@@ -162,6 +167,33 @@ func (s *Sender) visit(dir *tree.Dir, name, at string) (into bool, _ error) {
 		err = s.sendBatch()
 	}
 	return isDir(e), err
+}
+
+// addLocation tells the imported directory from others. Its path is not enough, because users mount
+// one old share after another in the same place.
+func addLocation(root *tree.Dir, e *pb.FileEntry) error {
+	var st unix.Stat_t
+	var fs unix.Statfs_t
+	host, hostErr := os.Hostname()
+	at, pathErr := os.Readlink(procPath(root.FD()))
+	mounts, mountsErr := os.ReadFile("/proc/self/mountinfo")
+	if err := errors.Join(hostErr, pathErr, mountsErr, unix.Fstat(root.FD(), &st), unix.Fstatfs(root.FD(), &fs)); err != nil {
+		return err
+	}
+	volume, device := fmt.Sprint(fs.Fsid.Val), fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev))
+	for line := range strings.Lines(string(mounts)) {
+		before, after, _ := strings.Cut(line, " - ")
+		mount, source := strings.Fields(before), strings.Fields(after)
+		if len(mount) > 4 && len(source) > 1 && mount[2] == device && strings.HasPrefix(at, strings.ReplaceAll(mount[4], `\040`, " ")) &&
+			(strings.HasPrefix(source[1], "//") || strings.Contains(source[1], ":")) {
+			volume = source[1] // A remote file system may have no ID.
+		}
+	}
+	if e.Attributes == nil {
+		e.Attributes = make(map[string][]byte)
+	}
+	e.Attributes[sourceAttribute] = []byte(path.Join(host, volume, at))
+	return nil
 }
 
 func checkLimits(e *pb.FileEntry) error {

@@ -47,6 +47,8 @@ type policy interface {
 	translate(path string, e *pb.FileEntry, parent *scope) (*pb.FileEntry, *scope, error)
 	// compare decides about a file or directory that exists. It can return a conflictError.
 	compare(path string, want, have *pb.FileEntry) (action, error)
+	// hasOtherEntries reports whether a directory may have entries that are not from this source.
+	hasOtherEntries(dir *tree.Dir, want *pb.FileEntry) bool
 	// finish is called after the entry's rights were applied to fd.
 	finish(fd int, want *pb.FileEntry) error
 }
@@ -66,8 +68,11 @@ type writer struct {
 	ctx           context.Context
 	abort         context.CancelCauseFunc
 	policy        policy
+	mapper        *mapper
+	reportedGates map[string]bool // by path
 	shouldReplace bool
 	hasForkFiles  bool
+	original      *pb.FileEntry // of a restore: the current entry, with the rights of the source
 	stack         []*folder
 	skipped       string // the last directory that was not copied, with a final slash
 	buffer        []byte
@@ -84,14 +89,20 @@ type folder struct {
 	dir       *tree.Dir
 	path      string
 	scope     *scope
+	gate      *gate
 	want      *pb.FileEntry     // has the times to set at the end; may be nil
 	names     map[string]string // of an SMB share, by their upper case; read on demand
 	users     atomic.Int32
 	isChanged atomic.Bool
 }
 
-func newWriter(ctx context.Context, share Share, shouldReplace bool) (w *writer, err error) {
-	w = &writer{Share: share, shouldReplace: shouldReplace}
+func newWriter(ctx context.Context, share Share, project Project, shouldReplace bool) (w *writer, err error) {
+	w = &writer{Share: share, shouldReplace: shouldReplace, reportedGates: make(map[string]bool)}
+	w.mapper = newMapper(project, nil, w.warn)
+	root := &folder{dir: share.Root}
+	if err := w.readGate(root, nil); err != nil {
+		return nil, err
+	}
 	if share.IsSMB {
 		if w.hasForkFiles, err = samba.HasForkFiles(share.Root); err != nil {
 			return nil, err
@@ -99,7 +110,8 @@ func newWriter(ctx context.Context, share Share, shouldReplace bool) (w *writer,
 	}
 	w.ctx, w.abort = context.WithCancelCause(ctx)
 	w.workers.SetLimit(maxConcurrentFiles)
-	w.push(&folder{dir: share.Root.Hold()})
+	root.dir = share.Root.Hold()
+	w.push(root)
 	return w, nil
 }
 
@@ -172,7 +184,10 @@ func (w *writer) enter(names []string) error {
 		case err != nil:
 			return fmt.Errorf("directory %s: %s", tree.Short(at), describeError(err))
 		}
-		w.push(&folder{dir: dir, path: at})
+		w.push(&folder{dir: dir, path: at, gate: w.top().gate})
+		if err := w.readGate(w.top(), nil); err != nil {
+			return fmt.Errorf("directory %s: %s", tree.Short(at), describeError(err))
+		}
 	}
 	return nil
 }
@@ -215,6 +230,9 @@ func (w *writer) place(parent *folder, name, at string, e *pb.FileEntry) (*pendi
 	}
 	if at == "" {
 		return nil, w.mergeDir(parent, want, below)
+	}
+	if want, err = w.passGate(parent, want); err != nil {
+		return nil, err
 	}
 	have, err := parent.dir.Lstat(name)
 	exists := err == nil

@@ -5,11 +5,13 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/samba"
 	"github.com/cairn-storage/cairn/drivers/tree"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -120,6 +122,42 @@ func TestClientsChangeDuringImportStays(t *testing.T) {
 	}
 }
 
+func TestRestoreAdmitsOnlyThoseWhoMayEnter(t *testing.T) {
+	staff, finance, hr := oldSID(1), oldSID(2), oldSID(3)
+	for name, test := range map[string]struct {
+		then, now, file string // whom the lists admit; now is empty if the folder was deleted
+		want            []string
+	}{
+		"open":                   {everyone, everyone, finance, []string{finance}},
+		"closed since":           {everyone, hr, everyone, []string{hr}},
+		"moved in":               {hr, "", everyone, []string{hr}},
+		"domain, unchanged":      {staff, staff, finance, []string{finance}},
+		"domain, deleted":        {staff, "", finance, []string{finance}},
+		"domain, of other users": {finance, hr, finance, []string{samba.UserSID("", 0)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			share, path := newShare(t)
+			snapshot, old := newShare(t)
+			admit := func(path, sid string) error {
+				list := samba.List{Owner: samba.UserSID("", 0), Group: staff, Entries: []samba.ListEntry{{SID: sid, Flags: flagsPassOn, Rights: rightsFull}}}
+				return unix.Setxattr(path, samba.ListAttribute, list.Encode(), 0)
+			}
+			must(t, os.Mkdir(old+"/dir", 0o755), os.WriteFile(old+"/dir/file", nil, 0o644), admit(old+"/dir", test.then), admit(old+"/dir/file", test.file))
+			if share.IsSMB = true; test.now != "" {
+				must(t, os.Mkdir(path+"/dir", 0o755), admit(path+"/dir", test.now))
+			}
+			must(t, Restore(t.Context(), share, Project{IsInDomain: true}, Snapshot{snapshot.Root, snapshot.CheckServed}, &pb.RestoreFilesRequest{Path: []byte("dir/file")},
+				nil, func(*pb.CopyReport) error { return nil }))
+			e, err := Snapshot{Root: share.Root}.Stat(t.Context(), "dir/file")
+			must(t, err)
+			list, _ := samba.ParseList(e.GetAttributes()[samba.ListAttribute])
+			if !slices.EqualFunc(list.Entries, test.want, func(e samba.ListEntry, sid string) bool { return e.SID == sid }) {
+				t.Errorf("entries %x, want %x", list.Entries, test.want)
+			}
+		})
+	}
+}
+
 func TestRestoreKeepsDirectoriesClosed(t *testing.T) {
 	for name, test := range map[string]struct {
 		path           string
@@ -142,7 +180,7 @@ func TestRestoreKeepsDirectoriesClosed(t *testing.T) {
 				must(t, os.Mkdir(path+"/home", test.mode))
 			}
 			var report *pb.CopyReport
-			must(t, Restore(t.Context(), share, Snapshot{snapshot.Root, snapshot.CheckServed}, &pb.RestoreFilesRequest{Path: []byte(test.path), Replace: test.shouldReplace},
+			must(t, Restore(t.Context(), share, Project{}, Snapshot{snapshot.Root, snapshot.CheckServed}, &pb.RestoreFilesRequest{Path: []byte(test.path), Replace: test.shouldReplace},
 				nil, func(r *pb.CopyReport) error { report = r; return nil }))
 			info, err := os.Stat(path + "/home")
 			must(t, err)
