@@ -35,6 +35,8 @@ type stack struct {
 	plain *blockfile.Snapshotted
 	// snapshot takes a snapshot, and opens each copy of it.
 	snapshot func(cairn.SnapshotID) []block.Snapshot
+	// decode returns the contents of a disk as hosts would see them, if a layer changes the bytes.
+	decode func(block.Reader) block.Reader
 	// drain writes what a log holds to the disks.
 	drain func() error
 	// resume does what the stack requires of its user after a fault in a range. It may replace Device.
@@ -79,7 +81,11 @@ func testConformance(t *testing.T, s *stack) {
 		m.writeWithFault(s.disks[round%len(s.disks)], []fault{tornWrite, failedSync}[round%2])
 		m.check("the volume", s.Device, m.want, whole)
 		for i, disk := range s.disks {
-			m.checkRead(fmt.Sprint("disk ", i), disk, m.want, whole)
+			var stored block.Reader = disk
+			if s.decode != nil {
+				stored = s.decode(disk)
+			}
+			m.checkRead(fmt.Sprint("disk ", i), stored, m.want, whole)
 		}
 	}
 	if m.cachedReads == 0 && s.disks[0].file.TryRead(make([]byte, blockSize), 0) {

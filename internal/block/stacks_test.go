@@ -42,6 +42,8 @@ func TestConformance(t *testing.T) {
 		"store on simulated lvm": func(t *testing.T) *stack { return storeStack(t, openLVM(t)) },
 		"write log":              loggedStack,
 		"limiter":                limitedStack,
+		"encryption of a file":   encryptedFileStack,
+		"encryption of mirrors":  encryptedStack,
 		"mirrors with checksums": func(t *testing.T) *stack { return mirroredStack(t, openDir(t), openZFS(t), openLVM(t)) },
 	} {
 		t.Run(name, func(t *testing.T) {

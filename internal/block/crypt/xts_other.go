@@ -1,0 +1,5 @@
+//go:build !amd64 || purego
+
+package crypt
+
+func newAccelerated([]byte) []*Cipher { return nil }
