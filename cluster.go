@@ -20,6 +20,11 @@ type Cluster struct {
 	Clock ClockRecord `json:",omitzero" since:"10"`
 	// SecondNetwork is the subnet that replication prefers, or empty.
 	SecondNetwork string `json:",omitempty" since:"11"`
+	// WrappingKey is the ID of the key that wraps the keys of volumes, or empty before the first one.
+	WrappingKey   string `json:",omitempty" since:"11"`
+	WrappingKeyAt int64  `json:",omitempty" since:"11"` // when it was created
+	// KeyAddedAt is when the last key of a volume was created. Older saved states lack that key.
+	KeyAddedAt int64 `json:",omitempty" since:"11"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

@@ -80,6 +80,7 @@ var eventTexts = map[string]string{
 	"backup.restore_failed/waiting": "%s could not be restored, and waits for an operator: %s",
 
 	"cluster.ca":              "cluster %s has a new CA beside the old one",
+	"cluster.key":             "cluster %s has a new wrapping key",
 	"cluster.ca/finished":     "cluster %s has replaced its CA; the old one is no longer valid",
 	"cluster.clock/ahead":     "the cluster was off for %t, or its clock has jumped ahead; the recycle bin does not count that time",
 	"cluster.clock/back":      "the cluster's clock has gone back by %t",

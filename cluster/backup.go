@@ -12,6 +12,7 @@ import (
 	"google.golang.org/grpc"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -28,6 +29,7 @@ type Backup struct {
 	GossipKey []byte
 	// ClusterKey derives secrets that are never stored, such as attachment passwords.
 	ClusterKey []byte
+	Keyring    identity.Keyring `json:",omitempty"` // opens the keys of volumes in the state
 	Patience   int
 	Node       string // name of the node that wrote the backup
 	At         int64
@@ -54,10 +56,16 @@ func (n *Node) WriteBackup(out io.Writer) error {
 	if err != nil {
 		return err
 	}
+	state, ring := n.machine.Snapshot(), n.identity.Keyring()
+	for _, id := range state.View().UsedWrappingKeys() {
+		if !ring.Has(id) {
+			return fmt.Errorf("node %s: lacks wrapping key %s, which encrypted volumes need; try again, or use another node: %w", n.identity.Name, id, cairn.ErrUnavailable)
+		}
+	}
 	_, term := n.engine.LastLog()
 	header, err := json.Marshal(Backup{
 		Version: backupVersion, Cluster: *cluster, Authority: authority, Signer: signer,
-		GossipKey: n.identity.GossipKey, ClusterKey: n.identity.ClusterKey, Patience: n.identity.Patience,
+		GossipKey: n.identity.GossipKey, ClusterKey: n.identity.ClusterKey, Keyring: ring, Patience: n.identity.Patience,
 		Node: n.identity.Name, At: n.config.Now().UnixNano(), Term: term,
 	})
 	if err != nil {
@@ -66,7 +74,7 @@ func (n *Node) WriteBackup(out io.Writer) error {
 	if _, err := out.Write(append(header, '\n')); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	_, err = n.machine.Snapshot().WriteTo(out)
+	_, err = state.WriteTo(out)
 	return err
 }
 

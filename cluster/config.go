@@ -61,6 +61,8 @@ type Config struct {
 	// Renewed receives the result of each attempt to renew the node's certificate. It must not
 	// block. May be nil.
 	Renewed func(error)
+	// SyncedKeys receives the result of each check of the wrapping keys, under the same rules.
+	SyncedKeys func(error)
 	// SavedDowntime receives the result of each attempt to store when the node has had a leader, under the
 	// same rules.
 	SavedDowntime func(error)

@@ -27,8 +27,8 @@ import (
 )
 
 // Node is a running cluster member. Besides the goroutines of its components, it runs one each for
-// leadership, heartbeats, probes, membership changes, peer discovery, certificate renewal and CA
-// changes. Close stops and waits for all of them.
+// leadership, heartbeats, probes, membership changes, peer discovery, certificate renewal, CA
+// changes and wrapping keys. Close stops and waits for all of them.
 type Node struct {
 	config   Config
 	identity *Identity
@@ -62,6 +62,7 @@ type lifecycle struct {
 	announced    atomic.Bool              // this process has registered the node's pools and addresses
 	transfer     sync.Mutex               // serializes leadership transfers; a second one can wedge the first
 	authority    sync.Mutex               // serializes the steps of a CA rotation
+	wrapping     sync.Mutex               // serializes changes of the wrapping key
 	hosts        atomic.Pointer[[]string] // hosts for the node's certificate; nil keeps the current ones
 	hostsChanged chan struct{}
 }
@@ -170,6 +171,7 @@ func (n *Node) startBackgroundLoops() {
 	n.life.running.Go(n.discoverPeers)
 	n.life.running.Go(n.runCertRenewal)
 	n.life.running.Go(n.watchCA)
+	n.life.running.Go(n.runKeyring)
 }
 
 // Close stops the node and leaves gossip. For a graceful stop, transfer leadership first.

@@ -60,6 +60,7 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,
 		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.FormerPools(),
+		Keyring: r.Backup.Keyring,
 	}, r.Hosts, r.Now)
 	if err != nil {
 		return err

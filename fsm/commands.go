@@ -220,6 +220,9 @@ const (
 
 	OpUpdateUserGroup Op = 235
 
+	OpSetWrappingKey   Op = 18
+	OpRewrapVolumeKeys Op = 19
+
 	OpReportComparison   Op = 218
 	OpFinishVerification Op = 219
 )
@@ -410,6 +413,9 @@ var ops = map[Op]func() Command{
 	OpFinishVerification: func() Command { return new(FinishVerification) },
 
 	OpUpdateUserGroup: func() Command { return new(UpdateUserGroup) },
+
+	OpSetWrappingKey:   func() Command { return new(SetWrappingKey) },
+	OpRewrapVolumeKeys: func() Command { return new(RewrapVolumeKeys) },
 
 	OpPutAlert:    func() Command { return new(PutAlert) },
 	OpDeleteAlert: func() Command { return new(DeleteAlert) },

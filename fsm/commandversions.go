@@ -82,6 +82,8 @@ func Version(c Command) uint32 {
 		introduced = VerificationVersion
 	case OpUpdateUserGroup:
 		introduced = UserGroupsVersion
+	case OpSetWrappingKey, OpRewrapVolumeKeys:
+		introduced = VolumeKeysVersion
 	case OpRecordClock:
 		introduced = clockVersion
 	case OpRecoverQuorum:

@@ -41,6 +41,9 @@ func (m *Machine) Snapshot() *Snapshot { return &Snapshot{m.View()} }
 // Index returns the log index of the last entry that the snapshot contains.
 func (s *Snapshot) Index() uint64 { return s.view.index }
 
+// View returns the state in the snapshot.
+func (s *Snapshot) View() *View { return s.view }
+
 // WriteTo streams the snapshot to w, buffering one row at a time.
 func (s *Snapshot) WriteTo(w io.Writer) (int64, error) {
 	out := &checksumWriter{w: bufio.NewWriterSize(w, 1<<16), sum: xxhash.New()}

@@ -50,6 +50,7 @@ const (
 	TableSettings       Table = "settings"
 	TableRepositories   Table = "repositories"
 	TableAlerts         Table = "alerts"
+	TableVolumeKeys     Table = "volumekeys"
 	TableMemberships    Table = "memberships"
 
 	TableSegmentRanges    Table = "segmentranges"
@@ -78,6 +79,7 @@ type clusterTables struct {
 
 	repositories table[cairn.RepositoryState]
 	alerts       table[cairn.Alert]
+	volumeKeys   table[cairn.VolumeKey]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
@@ -193,6 +195,7 @@ func newView() *View {
 
 			repositories: newTable(TableRepositories, repositoryKey),
 			alerts:       newTable(TableAlerts, func(a *cairn.Alert) string { return a.Name }),
+			volumeKeys:   newVolumeKeyTable(),
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
@@ -387,7 +390,7 @@ func (v *View) tables() []*rawTable {
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
 		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw, v.repositories.raw,
-		v.alerts.raw, v.memberships.raw,
+		v.alerts.raw, v.memberships.raw, v.volumeKeys.raw,
 	}
 }
 
@@ -401,7 +404,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
 			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
 			cloneTable(v.settings, mode), cloneTable(v.repositories, mode),
-			cloneTable(v.alerts, mode),
+			cloneTable(v.alerts, mode), cloneTable(v.volumeKeys, mode),
 		},
 		shareTables: shareTables{
 			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),

@@ -85,6 +85,7 @@ type Grant struct {
 	PeerAddresses []string
 	Pools         []cairn.Pool // pools that a rejoining node had before
 	IsWitness     bool         // SignerPEM and ClusterKey are then empty
+	Keyring       Keyring      // only from a backup; a node that joins fetches the keys later
 }
 
 // parseCAs parses the CAs that the cluster sent to the joining node.

@@ -47,6 +47,8 @@ type Identity struct {
 	credential  atomic.Pointer[tls.Certificate]
 	authorities atomic.Pointer[trustedCAs]
 	caFilesMu   sync.Mutex // guards the CA files
+	keyring     atomic.Pointer[Keyring]
+	keyringMu   sync.Mutex // guards the file of the keyring
 	dataDir     string
 }
 

@@ -39,6 +39,7 @@ func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now t
 		GossipKey: g.GossipKey, ClusterKey: g.ClusterKey, Patience: g.Patience, Pools: g.Pools,
 	}
 	i.authorities.Store(trusted)
+	i.keyring.Store(&g.Keyring)
 	request, key, err := NewRequest(hosts)
 	if err != nil {
 		return nil, err

@@ -66,7 +66,9 @@ func Load(dataDir string) (*Identity, error) {
 	if len(i.GossipKey) != KeyBytes || len(i.ClusterKey) != KeyBytes && !r.IsWitness {
 		return nil, fmt.Errorf("%s: the keys have the wrong length: %w", filepath.Join(dir, fileIdentity), cairn.ErrCorrupt)
 	}
-	err = i.loadCertificates(dir)
+	if err = i.loadCertificates(dir); err == nil {
+		err = i.loadKeyring(dir)
+	}
 	if err != nil && !errors.Is(err, cairn.ErrCorrupt) && !errors.Is(err, fs.ErrPermission) {
 		err = fmt.Errorf("%s: is damaged: %v: %w", dir, err, cairn.ErrCorrupt)
 	}
@@ -183,6 +185,11 @@ func (i *Identity) commitStagingDir(s *stagingDir) error {
 			return err
 		}
 		if err := s.writeFile(fileSuccessor, append(certPEM, keyPEM...)); err != nil {
+			return err
+		}
+	}
+	if ring := i.Keyring(); len(ring) > 0 {
+		if err := ring.store(s.dir); err != nil {
 			return err
 		}
 	}

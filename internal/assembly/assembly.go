@@ -89,6 +89,7 @@ func Open(ctx context.Context, config Config) (_ *Node, err error) {
 	member.Free = n.Free.Bytes
 	member.Latency = func(id cairn.PoolID) cairn.DiskLatency { return config.Pools().Latency(id) }
 	member.Renewed = func(err error) { config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopCertificate}, err) }
+	member.SyncedKeys = func(err error) { config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopKeys}, err) }
 	member.SavedDowntime = func(err error) {
 		config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopState, Instance: "downtime"}, err)
 	}

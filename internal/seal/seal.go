@@ -23,6 +23,7 @@ const (
 	NodeIdentity    Purpose = "node-identity"             // The owner is the node's ID.
 	LoginPassword   Purpose = "login-password"            // The owner is the user's name.
 	UserNTHash      Purpose = "user-nt-hash"              // It has no owner: a new user's name is not known yet.
+	VolumeKey       Purpose = "volume-key"                // The owner is the key's ID. A wrapping key seals it.
 	RepositoryKeys  Purpose = "repository-keys"           // The owner is the repository's section.
 )
 

@@ -1862,6 +1862,232 @@ func (x *BackupResponse) GetData() []byte {
 	return nil
 }
 
+// WrappingKey encrypts the keys of volumes.
+type WrappingKey struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Generation    uint64                 `protobuf:"varint,1,opt,name=generation,proto3" json:"generation,omitempty"`
+	Secret        []byte                 `protobuf:"bytes,2,opt,name=secret,proto3" json:"secret,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *WrappingKey) Reset() {
+	*x = WrappingKey{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *WrappingKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*WrappingKey) ProtoMessage() {}
+
+func (x *WrappingKey) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use WrappingKey.ProtoReflect.Descriptor instead.
+func (*WrappingKey) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *WrappingKey) GetGeneration() uint64 {
+	if x != nil {
+		return x.Generation
+	}
+	return 0
+}
+
+func (x *WrappingKey) GetSecret() []byte {
+	if x != nil {
+		return x.Secret
+	}
+	return nil
+}
+
+// StoreWrappingKeysRequest has the keys that the node must add.
+type StoreWrappingKeysRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Keys  []*WrappingKey         `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	// The node first waits until it has applied this log index.
+	MinIndex      uint64 `protobuf:"varint,2,opt,name=min_index,json=minIndex,proto3" json:"min_index,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreWrappingKeysRequest) Reset() {
+	*x = StoreWrappingKeysRequest{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreWrappingKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreWrappingKeysRequest) ProtoMessage() {}
+
+func (x *StoreWrappingKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreWrappingKeysRequest.ProtoReflect.Descriptor instead.
+func (*StoreWrappingKeysRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *StoreWrappingKeysRequest) GetKeys() []*WrappingKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *StoreWrappingKeysRequest) GetMinIndex() uint64 {
+	if x != nil {
+		return x.MinIndex
+	}
+	return 0
+}
+
+// StoreWrappingKeysResponse confirms that the change is durable.
+type StoreWrappingKeysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *StoreWrappingKeysResponse) Reset() {
+	*x = StoreWrappingKeysResponse{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *StoreWrappingKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*StoreWrappingKeysResponse) ProtoMessage() {}
+
+func (x *StoreWrappingKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use StoreWrappingKeysResponse.ProtoReflect.Descriptor instead.
+func (*StoreWrappingKeysResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{30}
+}
+
+// GetWrappingKeysRequest has no parameters.
+type GetWrappingKeysRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetWrappingKeysRequest) Reset() {
+	*x = GetWrappingKeysRequest{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[31]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetWrappingKeysRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetWrappingKeysRequest) ProtoMessage() {}
+
+func (x *GetWrappingKeysRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[31]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetWrappingKeysRequest.ProtoReflect.Descriptor instead.
+func (*GetWrappingKeysRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{31}
+}
+
+// GetWrappingKeysResponse has all wrapping keys of a node.
+type GetWrappingKeysResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          []*WrappingKey         `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetWrappingKeysResponse) Reset() {
+	*x = GetWrappingKeysResponse{}
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetWrappingKeysResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetWrappingKeysResponse) ProtoMessage() {}
+
+func (x *GetWrappingKeysResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_peer_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetWrappingKeysResponse.ProtoReflect.Descriptor instead.
+func (*GetWrappingKeysResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_peer_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *GetWrappingKeysResponse) GetKeys() []*WrappingKey {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
 var File_cairn_peer_v1_peer_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_peer_proto_rawDesc = "" +
@@ -2003,7 +2229,19 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\x15TakeAuthorityResponse\"\x0f\n" +
 	"\rBackupRequest\"$\n" +
 	"\x0eBackupResponse\x12\x12\n" +
-	"\x04data\x18\x01 \x01(\fR\x04data2\xd4\x05\n" +
+	"\x04data\x18\x01 \x01(\fR\x04data\"J\n" +
+	"\vWrappingKey\x12\x1e\n" +
+	"\n" +
+	"generation\x18\x01 \x01(\x04R\n" +
+	"generation\x12\x1b\n" +
+	"\x06secret\x18\x02 \x01(\fB\x03\x80\x01\x01R\x06secret\"g\n" +
+	"\x18StoreWrappingKeysRequest\x12.\n" +
+	"\x04keys\x18\x01 \x03(\v2\x1a.cairn.peer.v1.WrappingKeyR\x04keys\x12\x1b\n" +
+	"\tmin_index\x18\x02 \x01(\x04R\bminIndex\"\x1b\n" +
+	"\x19StoreWrappingKeysResponse\"\x18\n" +
+	"\x16GetWrappingKeysRequest\"I\n" +
+	"\x17GetWrappingKeysResponse\x12.\n" +
+	"\x04keys\x18\x01 \x03(\v2\x1a.cairn.peer.v1.WrappingKeyR\x04keys2\x9e\a\n" +
 	"\vPeerService\x12B\n" +
 	"\x05Apply\x12\x1b.cairn.peer.v1.ApplyRequest\x1a\x1c.cairn.peer.v1.ApplyResponse\x12N\n" +
 	"\tReadIndex\x12\x1f.cairn.peer.v1.ReadIndexRequest\x1a .cairn.peer.v1.ReadIndexResponse\x12R\n" +
@@ -2012,7 +2250,9 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\bAnnounce\x12\x1e.cairn.peer.v1.AnnounceRequest\x1a\x1f.cairn.peer.v1.AnnounceResponse\x12B\n" +
 	"\x05Admit\x12\x1b.cairn.peer.v1.AdmitRequest\x1a\x1c.cairn.peer.v1.AdmitResponse\x12c\n" +
 	"\x10RenewCertificate\x12&.cairn.peer.v1.RenewCertificateRequest\x1a'.cairn.peer.v1.RenewCertificateResponse\x12Z\n" +
-	"\rTakeAuthority\x12#.cairn.peer.v1.TakeAuthorityRequest\x1a$.cairn.peer.v1.TakeAuthorityResponse\x12G\n" +
+	"\rTakeAuthority\x12#.cairn.peer.v1.TakeAuthorityRequest\x1a$.cairn.peer.v1.TakeAuthorityResponse\x12f\n" +
+	"\x11StoreWrappingKeys\x12'.cairn.peer.v1.StoreWrappingKeysRequest\x1a(.cairn.peer.v1.StoreWrappingKeysResponse\x12`\n" +
+	"\x0fGetWrappingKeys\x12%.cairn.peer.v1.GetWrappingKeysRequest\x1a&.cairn.peer.v1.GetWrappingKeysResponse\x12G\n" +
 	"\x06Backup\x12\x1c.cairn.peer.v1.BackupRequest\x1a\x1d.cairn.peer.v1.BackupResponse0\x012N\n" +
 	"\vJoinService\x12?\n" +
 	"\x04Join\x12\x1a.cairn.peer.v1.JoinRequest\x1a\x1b.cairn.peer.v1.JoinResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
@@ -2029,40 +2269,45 @@ func file_cairn_peer_v1_peer_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_peer_proto_rawDescData
 }
 
-var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_cairn_peer_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 34)
 var file_cairn_peer_v1_peer_proto_goTypes = []any{
-	(*Failure)(nil),                  // 0: cairn.peer.v1.Failure
-	(*ApplyRequest)(nil),             // 1: cairn.peer.v1.ApplyRequest
-	(*ApplyResponse)(nil),            // 2: cairn.peer.v1.ApplyResponse
-	(*PartResult)(nil),               // 3: cairn.peer.v1.PartResult
-	(*ReadIndexRequest)(nil),         // 4: cairn.peer.v1.ReadIndexRequest
-	(*ReadIndexResponse)(nil),        // 5: cairn.peer.v1.ReadIndexResponse
-	(*HeartbeatRequest)(nil),         // 6: cairn.peer.v1.HeartbeatRequest
-	(*PathFault)(nil),                // 7: cairn.peer.v1.PathFault
-	(*Absence)(nil),                  // 8: cairn.peer.v1.Absence
-	(*PeerLink)(nil),                 // 9: cairn.peer.v1.PeerLink
-	(*PoolTelemetry)(nil),            // 10: cairn.peer.v1.PoolTelemetry
-	(*HeartbeatResponse)(nil),        // 11: cairn.peer.v1.HeartbeatResponse
-	(*Process)(nil),                  // 12: cairn.peer.v1.Process
-	(*HelloRequest)(nil),             // 13: cairn.peer.v1.HelloRequest
-	(*HelloResponse)(nil),            // 14: cairn.peer.v1.HelloResponse
-	(*AnnounceRequest)(nil),          // 15: cairn.peer.v1.AnnounceRequest
-	(*AnnounceResponse)(nil),         // 16: cairn.peer.v1.AnnounceResponse
-	(*JoinRequest)(nil),              // 17: cairn.peer.v1.JoinRequest
-	(*JoinResponse)(nil),             // 18: cairn.peer.v1.JoinResponse
-	(*ClusterInfo)(nil),              // 19: cairn.peer.v1.ClusterInfo
-	(*AdmitRequest)(nil),             // 20: cairn.peer.v1.AdmitRequest
-	(*AdmitResponse)(nil),            // 21: cairn.peer.v1.AdmitResponse
-	(*RenewCertificateRequest)(nil),  // 22: cairn.peer.v1.RenewCertificateRequest
-	(*RenewCertificateResponse)(nil), // 23: cairn.peer.v1.RenewCertificateResponse
-	(*TakeAuthorityRequest)(nil),     // 24: cairn.peer.v1.TakeAuthorityRequest
-	(*TakeAuthorityResponse)(nil),    // 25: cairn.peer.v1.TakeAuthorityResponse
-	(*BackupRequest)(nil),            // 26: cairn.peer.v1.BackupRequest
-	(*BackupResponse)(nil),           // 27: cairn.peer.v1.BackupResponse
-	nil,                              // 28: cairn.peer.v1.Failure.ArgumentsEntry
+	(*Failure)(nil),                   // 0: cairn.peer.v1.Failure
+	(*ApplyRequest)(nil),              // 1: cairn.peer.v1.ApplyRequest
+	(*ApplyResponse)(nil),             // 2: cairn.peer.v1.ApplyResponse
+	(*PartResult)(nil),                // 3: cairn.peer.v1.PartResult
+	(*ReadIndexRequest)(nil),          // 4: cairn.peer.v1.ReadIndexRequest
+	(*ReadIndexResponse)(nil),         // 5: cairn.peer.v1.ReadIndexResponse
+	(*HeartbeatRequest)(nil),          // 6: cairn.peer.v1.HeartbeatRequest
+	(*PathFault)(nil),                 // 7: cairn.peer.v1.PathFault
+	(*Absence)(nil),                   // 8: cairn.peer.v1.Absence
+	(*PeerLink)(nil),                  // 9: cairn.peer.v1.PeerLink
+	(*PoolTelemetry)(nil),             // 10: cairn.peer.v1.PoolTelemetry
+	(*HeartbeatResponse)(nil),         // 11: cairn.peer.v1.HeartbeatResponse
+	(*Process)(nil),                   // 12: cairn.peer.v1.Process
+	(*HelloRequest)(nil),              // 13: cairn.peer.v1.HelloRequest
+	(*HelloResponse)(nil),             // 14: cairn.peer.v1.HelloResponse
+	(*AnnounceRequest)(nil),           // 15: cairn.peer.v1.AnnounceRequest
+	(*AnnounceResponse)(nil),          // 16: cairn.peer.v1.AnnounceResponse
+	(*JoinRequest)(nil),               // 17: cairn.peer.v1.JoinRequest
+	(*JoinResponse)(nil),              // 18: cairn.peer.v1.JoinResponse
+	(*ClusterInfo)(nil),               // 19: cairn.peer.v1.ClusterInfo
+	(*AdmitRequest)(nil),              // 20: cairn.peer.v1.AdmitRequest
+	(*AdmitResponse)(nil),             // 21: cairn.peer.v1.AdmitResponse
+	(*RenewCertificateRequest)(nil),   // 22: cairn.peer.v1.RenewCertificateRequest
+	(*RenewCertificateResponse)(nil),  // 23: cairn.peer.v1.RenewCertificateResponse
+	(*TakeAuthorityRequest)(nil),      // 24: cairn.peer.v1.TakeAuthorityRequest
+	(*TakeAuthorityResponse)(nil),     // 25: cairn.peer.v1.TakeAuthorityResponse
+	(*BackupRequest)(nil),             // 26: cairn.peer.v1.BackupRequest
+	(*BackupResponse)(nil),            // 27: cairn.peer.v1.BackupResponse
+	(*WrappingKey)(nil),               // 28: cairn.peer.v1.WrappingKey
+	(*StoreWrappingKeysRequest)(nil),  // 29: cairn.peer.v1.StoreWrappingKeysRequest
+	(*StoreWrappingKeysResponse)(nil), // 30: cairn.peer.v1.StoreWrappingKeysResponse
+	(*GetWrappingKeysRequest)(nil),    // 31: cairn.peer.v1.GetWrappingKeysRequest
+	(*GetWrappingKeysResponse)(nil),   // 32: cairn.peer.v1.GetWrappingKeysResponse
+	nil,                               // 33: cairn.peer.v1.Failure.ArgumentsEntry
 }
 var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
-	28, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
+	33, // 0: cairn.peer.v1.Failure.arguments:type_name -> cairn.peer.v1.Failure.ArgumentsEntry
 	0,  // 1: cairn.peer.v1.ApplyResponse.refused:type_name -> cairn.peer.v1.Failure
 	0,  // 2: cairn.peer.v1.ApplyResponse.undecided:type_name -> cairn.peer.v1.Failure
 	3,  // 3: cairn.peer.v1.ApplyResponse.each:type_name -> cairn.peer.v1.PartResult
@@ -2077,31 +2322,37 @@ var file_cairn_peer_v1_peer_proto_depIdxs = []int32{
 	0,  // 12: cairn.peer.v1.JoinResponse.refused:type_name -> cairn.peer.v1.Failure
 	17, // 13: cairn.peer.v1.AdmitRequest.request:type_name -> cairn.peer.v1.JoinRequest
 	18, // 14: cairn.peer.v1.AdmitResponse.response:type_name -> cairn.peer.v1.JoinResponse
-	1,  // 15: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
-	4,  // 16: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
-	6,  // 17: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
-	13, // 18: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
-	15, // 19: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
-	20, // 20: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
-	22, // 21: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
-	24, // 22: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
-	26, // 23: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
-	17, // 24: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
-	2,  // 25: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
-	5,  // 26: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
-	11, // 27: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
-	14, // 28: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
-	16, // 29: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
-	21, // 30: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
-	23, // 31: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
-	25, // 32: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
-	27, // 33: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
-	18, // 34: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
-	25, // [25:35] is the sub-list for method output_type
-	15, // [15:25] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	28, // 15: cairn.peer.v1.StoreWrappingKeysRequest.keys:type_name -> cairn.peer.v1.WrappingKey
+	28, // 16: cairn.peer.v1.GetWrappingKeysResponse.keys:type_name -> cairn.peer.v1.WrappingKey
+	1,  // 17: cairn.peer.v1.PeerService.Apply:input_type -> cairn.peer.v1.ApplyRequest
+	4,  // 18: cairn.peer.v1.PeerService.ReadIndex:input_type -> cairn.peer.v1.ReadIndexRequest
+	6,  // 19: cairn.peer.v1.PeerService.Heartbeat:input_type -> cairn.peer.v1.HeartbeatRequest
+	13, // 20: cairn.peer.v1.PeerService.Hello:input_type -> cairn.peer.v1.HelloRequest
+	15, // 21: cairn.peer.v1.PeerService.Announce:input_type -> cairn.peer.v1.AnnounceRequest
+	20, // 22: cairn.peer.v1.PeerService.Admit:input_type -> cairn.peer.v1.AdmitRequest
+	22, // 23: cairn.peer.v1.PeerService.RenewCertificate:input_type -> cairn.peer.v1.RenewCertificateRequest
+	24, // 24: cairn.peer.v1.PeerService.TakeAuthority:input_type -> cairn.peer.v1.TakeAuthorityRequest
+	29, // 25: cairn.peer.v1.PeerService.StoreWrappingKeys:input_type -> cairn.peer.v1.StoreWrappingKeysRequest
+	31, // 26: cairn.peer.v1.PeerService.GetWrappingKeys:input_type -> cairn.peer.v1.GetWrappingKeysRequest
+	26, // 27: cairn.peer.v1.PeerService.Backup:input_type -> cairn.peer.v1.BackupRequest
+	17, // 28: cairn.peer.v1.JoinService.Join:input_type -> cairn.peer.v1.JoinRequest
+	2,  // 29: cairn.peer.v1.PeerService.Apply:output_type -> cairn.peer.v1.ApplyResponse
+	5,  // 30: cairn.peer.v1.PeerService.ReadIndex:output_type -> cairn.peer.v1.ReadIndexResponse
+	11, // 31: cairn.peer.v1.PeerService.Heartbeat:output_type -> cairn.peer.v1.HeartbeatResponse
+	14, // 32: cairn.peer.v1.PeerService.Hello:output_type -> cairn.peer.v1.HelloResponse
+	16, // 33: cairn.peer.v1.PeerService.Announce:output_type -> cairn.peer.v1.AnnounceResponse
+	21, // 34: cairn.peer.v1.PeerService.Admit:output_type -> cairn.peer.v1.AdmitResponse
+	23, // 35: cairn.peer.v1.PeerService.RenewCertificate:output_type -> cairn.peer.v1.RenewCertificateResponse
+	25, // 36: cairn.peer.v1.PeerService.TakeAuthority:output_type -> cairn.peer.v1.TakeAuthorityResponse
+	30, // 37: cairn.peer.v1.PeerService.StoreWrappingKeys:output_type -> cairn.peer.v1.StoreWrappingKeysResponse
+	32, // 38: cairn.peer.v1.PeerService.GetWrappingKeys:output_type -> cairn.peer.v1.GetWrappingKeysResponse
+	27, // 39: cairn.peer.v1.PeerService.Backup:output_type -> cairn.peer.v1.BackupResponse
+	18, // 40: cairn.peer.v1.JoinService.Join:output_type -> cairn.peer.v1.JoinResponse
+	29, // [29:41] is the sub-list for method output_type
+	17, // [17:29] is the sub-list for method input_type
+	17, // [17:17] is the sub-list for extension type_name
+	17, // [17:17] is the sub-list for extension extendee
+	0,  // [0:17] is the sub-list for field type_name
 }
 
 func init() { file_cairn_peer_v1_peer_proto_init() }
@@ -2115,7 +2366,7 @@ func file_cairn_peer_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_peer_proto_rawDesc), len(file_cairn_peer_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   34,
 			NumExtensions: 0,
 			NumServices:   2,
 		},

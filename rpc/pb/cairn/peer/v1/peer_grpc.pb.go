@@ -22,15 +22,17 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	PeerService_Apply_FullMethodName            = "/cairn.peer.v1.PeerService/Apply"
-	PeerService_ReadIndex_FullMethodName        = "/cairn.peer.v1.PeerService/ReadIndex"
-	PeerService_Heartbeat_FullMethodName        = "/cairn.peer.v1.PeerService/Heartbeat"
-	PeerService_Hello_FullMethodName            = "/cairn.peer.v1.PeerService/Hello"
-	PeerService_Announce_FullMethodName         = "/cairn.peer.v1.PeerService/Announce"
-	PeerService_Admit_FullMethodName            = "/cairn.peer.v1.PeerService/Admit"
-	PeerService_RenewCertificate_FullMethodName = "/cairn.peer.v1.PeerService/RenewCertificate"
-	PeerService_TakeAuthority_FullMethodName    = "/cairn.peer.v1.PeerService/TakeAuthority"
-	PeerService_Backup_FullMethodName           = "/cairn.peer.v1.PeerService/Backup"
+	PeerService_Apply_FullMethodName             = "/cairn.peer.v1.PeerService/Apply"
+	PeerService_ReadIndex_FullMethodName         = "/cairn.peer.v1.PeerService/ReadIndex"
+	PeerService_Heartbeat_FullMethodName         = "/cairn.peer.v1.PeerService/Heartbeat"
+	PeerService_Hello_FullMethodName             = "/cairn.peer.v1.PeerService/Hello"
+	PeerService_Announce_FullMethodName          = "/cairn.peer.v1.PeerService/Announce"
+	PeerService_Admit_FullMethodName             = "/cairn.peer.v1.PeerService/Admit"
+	PeerService_RenewCertificate_FullMethodName  = "/cairn.peer.v1.PeerService/RenewCertificate"
+	PeerService_TakeAuthority_FullMethodName     = "/cairn.peer.v1.PeerService/TakeAuthority"
+	PeerService_StoreWrappingKeys_FullMethodName = "/cairn.peer.v1.PeerService/StoreWrappingKeys"
+	PeerService_GetWrappingKeys_FullMethodName   = "/cairn.peer.v1.PeerService/GetWrappingKeys"
+	PeerService_Backup_FullMethodName            = "/cairn.peer.v1.PeerService/Backup"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -58,6 +60,10 @@ type PeerServiceClient interface {
 	RenewCertificate(ctx context.Context, in *RenewCertificateRequest, opts ...grpc.CallOption) (*RenewCertificateResponse, error)
 	// TakeAuthority installs the new CA of a CA rotation on the called node.
 	TakeAuthority(ctx context.Context, in *TakeAuthorityRequest, opts ...grpc.CallOption) (*TakeAuthorityResponse, error)
+	// StoreWrappingKeys adds wrapping keys to a storage node, which also destroys its obsolete ones.
+	StoreWrappingKeys(ctx context.Context, in *StoreWrappingKeysRequest, opts ...grpc.CallOption) (*StoreWrappingKeysResponse, error)
+	// GetWrappingKeys returns the wrapping keys of the called node to a storage node.
+	GetWrappingKeys(ctx context.Context, in *GetWrappingKeysRequest, opts ...grpc.CallOption) (*GetWrappingKeysResponse, error)
 	// Backup streams the cluster's keys and state. The CLI calls it on the local node, with that
 	// node's certificate.
 	Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error)
@@ -154,6 +160,26 @@ func (c *peerServiceClient) TakeAuthority(ctx context.Context, in *TakeAuthority
 	return out, nil
 }
 
+func (c *peerServiceClient) StoreWrappingKeys(ctx context.Context, in *StoreWrappingKeysRequest, opts ...grpc.CallOption) (*StoreWrappingKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(StoreWrappingKeysResponse)
+	err := c.cc.Invoke(ctx, PeerService_StoreWrappingKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *peerServiceClient) GetWrappingKeys(ctx context.Context, in *GetWrappingKeysRequest, opts ...grpc.CallOption) (*GetWrappingKeysResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetWrappingKeysResponse)
+	err := c.cc.Invoke(ctx, PeerService_GetWrappingKeys_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *peerServiceClient) Backup(ctx context.Context, in *BackupRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[BackupResponse], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	stream, err := c.cc.NewStream(ctx, &PeerService_ServiceDesc.Streams[1], PeerService_Backup_FullMethodName, cOpts...)
@@ -198,6 +224,10 @@ type PeerServiceServer interface {
 	RenewCertificate(context.Context, *RenewCertificateRequest) (*RenewCertificateResponse, error)
 	// TakeAuthority installs the new CA of a CA rotation on the called node.
 	TakeAuthority(context.Context, *TakeAuthorityRequest) (*TakeAuthorityResponse, error)
+	// StoreWrappingKeys adds wrapping keys to a storage node, which also destroys its obsolete ones.
+	StoreWrappingKeys(context.Context, *StoreWrappingKeysRequest) (*StoreWrappingKeysResponse, error)
+	// GetWrappingKeys returns the wrapping keys of the called node to a storage node.
+	GetWrappingKeys(context.Context, *GetWrappingKeysRequest) (*GetWrappingKeysResponse, error)
 	// Backup streams the cluster's keys and state. The CLI calls it on the local node, with that
 	// node's certificate.
 	Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error
@@ -234,6 +264,12 @@ func (UnimplementedPeerServiceServer) RenewCertificate(context.Context, *RenewCe
 }
 func (UnimplementedPeerServiceServer) TakeAuthority(context.Context, *TakeAuthorityRequest) (*TakeAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method TakeAuthority not implemented")
+}
+func (UnimplementedPeerServiceServer) StoreWrappingKeys(context.Context, *StoreWrappingKeysRequest) (*StoreWrappingKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method StoreWrappingKeys not implemented")
+}
+func (UnimplementedPeerServiceServer) GetWrappingKeys(context.Context, *GetWrappingKeysRequest) (*GetWrappingKeysResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetWrappingKeys not implemented")
 }
 func (UnimplementedPeerServiceServer) Backup(*BackupRequest, grpc.ServerStreamingServer[BackupResponse]) error {
 	return status.Error(codes.Unimplemented, "method Backup not implemented")
@@ -392,6 +428,42 @@ func _PeerService_TakeAuthority_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_StoreWrappingKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(StoreWrappingKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).StoreWrappingKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_StoreWrappingKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).StoreWrappingKeys(ctx, req.(*StoreWrappingKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _PeerService_GetWrappingKeys_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetWrappingKeysRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).GetWrappingKeys(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_GetWrappingKeys_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).GetWrappingKeys(ctx, req.(*GetWrappingKeysRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _PeerService_Backup_Handler(srv interface{}, stream grpc.ServerStream) error {
 	m := new(BackupRequest)
 	if err := stream.RecvMsg(m); err != nil {
@@ -437,6 +509,14 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "TakeAuthority",
 			Handler:    _PeerService_TakeAuthority_Handler,
+		},
+		{
+			MethodName: "StoreWrappingKeys",
+			Handler:    _PeerService_StoreWrappingKeys_Handler,
+		},
+		{
+			MethodName: "GetWrappingKeys",
+			Handler:    _PeerService_GetWrappingKeys_Handler,
 		},
 	},
 	Streams: []grpc.StreamDesc{
