@@ -35,6 +35,7 @@ const (
 	FaultDisk      FaultCode = "disk"        // The pool's disk returns errors, is read-only or hangs.
 	FaultNodeDown  FaultCode = "node_down"   // The resource's node has no valid lease.
 	FaultUnknown   FaultCode = "unknown"     // The storage returned an unrecognized error.
+	FaultKey       FaultCode = "key"         // The key of encrypted data is missing or wrong.
 	FaultUnsupport FaultCode = "unsupported" // The pool does not support the operation.
 
 	// FaultPrecondition means that an operator must repair something outside the cluster, such as a

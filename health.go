@@ -77,6 +77,7 @@ const (
 	ReasonSingleCopy       Reason = "single_copy"
 	ReasonTooFewCopies     Reason = "too_few_copies"
 	ReasonIncomplete       Reason = "incomplete_data"
+	ReasonKeyUnavailable   Reason = "key_unavailable"
 	ReasonHostFenced       Reason = "host_fenced"
 	ReasonConverting       Reason = "converting"
 	ReasonResuming         Reason = "resuming"

@@ -40,6 +40,9 @@ const (
 	QuotaShareNetworks  QuotaResource = "share-networks"
 	// QuotaServiceAddresses counts the addresses that the cluster has assigned to shares and volumes.
 	QuotaServiceAddresses QuotaResource = "service-addresses"
+	// QuotaUnencrypted counts the shares and volumes whose type is not encrypted. A limit of 0
+	// requires encryption.
+	QuotaUnencrypted QuotaResource = "unencrypted"
 
 	QuotaVolumes            QuotaResource = "volumes"
 	QuotaVolumeSize         QuotaResource = "volume-size"       // every replica of a volume counts

@@ -116,7 +116,12 @@ type Share struct {
 	DefersSyncs bool `json:",omitempty" since:"11"`
 	// WarnAt replaces DefaultWarnAt.
 	WarnAt *int64 `json:",omitempty" since:"11"`
+	// Key encrypts the share's data, or is "". A clone has the key of its source.
+	Key VolumeKeyID `json:",omitempty" since:"11"`
 }
+
+// IsEncrypted reports whether the share has a key of the cluster. It ignores encryption by a pool.
+func (s *Share) IsEncrypted() bool { return s.Key != "" }
 
 // DefaultWarnAt is the usage, in percent of its size, from which a file share is degraded.
 const DefaultWarnAt = 80

@@ -92,6 +92,13 @@ func (t *ShareType) OffersServiceAddress(p Protocol) bool {
 // MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.
 func (t *ShareType) MultiAttach() bool { return t.Specs["multiattach"] == "true" }
 
+// SpecEncrypted is the extra spec that, if it is "true", encrypts each share of a synchronous type
+// with a key of its own.
+const SpecEncrypted = "encrypted"
+
+// IsEncrypted reports whether the type has SpecEncrypted.
+func (t *ShareType) IsEncrypted() bool { return t.Specs[SpecEncrypted] == "true" }
+
 // SpecMemberPromotion is the extra spec that, if it is "true", lets the members of a project do
 // planned promotions of its shares.
 const SpecMemberPromotion = "member_promotion"

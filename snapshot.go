@@ -32,6 +32,8 @@ type Snapshot struct {
 	// Creator is the user who took the snapshot or accepted its transfer. It is empty if the
 	// cluster or an earlier version created it.
 	Creator string `json:",omitempty" since:"8"`
+	// Key is the key of the share, or "" if the snapshot's data is not encrypted.
+	Key VolumeKeyID `json:",omitempty" since:"11"`
 }
 
 // Ref returns a reference to the snapshot.

@@ -34,6 +34,9 @@ func (b *Backup) encodeTags() string {
 	if b.Of.SectorSize != 0 {
 		tags = append(tags, "sector="+strconv.FormatInt(b.Of.SectorSize, 10))
 	}
+	if b.Of.IsEncrypted() {
+		tags = append(tags, "key="+string(b.Of.Key))
+	}
 	options := cairn.WithSMBOptions(nil, b.Of.Metadata) // Valid values have no commas.
 	for _, key := range slices.Sorted(maps.Keys(options)) {
 		tags = append(tags, key+"="+options[key])
@@ -92,6 +95,8 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			b.Of.Protocol = cairn.Protocol(value)
 		case "type":
 			b.Of.Type = value
+		case "key":
+			b.Of.Key = cairn.VolumeKeyID(value)
 		case "size":
 			if b.Of.Size, err = strconv.ParseInt(value, 10, 64); err != nil {
 				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)

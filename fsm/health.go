@@ -69,6 +69,8 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 		c.Reason = cairn.ReasonNodeDown
 	case cairn.FaultPool:
 		c.Reason = cairn.ReasonPoolFault
+	case cairn.FaultKey:
+		c.Reason = cairn.ReasonKeyUnavailable
 	case cairn.FaultNoSpace, cairn.FaultInUse, cairn.FaultDataLoss, cairn.FaultUnsupport, cairn.FaultNoRevert:
 		if active := v.Replica(s.Active); active != nil && len(active.Have.Locations) > 0 {
 			c.Health = cairn.HealthDegraded // A change failed, but clients are still served.

@@ -73,6 +73,8 @@ func (c *SetLimits) validate(tx *Tx, l cairn.ScopedLimit) error {
 		return notFoundError(cairn.KindType, l.Scope.Type)
 	case !isKnown || l.Resource == cairn.QuotaServiceAddresses && !tx.hasVersion(addressRangesVersion):
 		why = "is not a resource"
+	case l.Resource == cairn.QuotaUnencrypted && !tx.hasVersion(VolumeKeysVersion):
+		why = "is not a resource"
 	case l.Max < cairn.UnsetLimit || l.Max == math.MaxInt64:
 		why = fmt.Sprintf("limit %d: want 0 or more, -1 for no limit, or -2 for the default", l.Max)
 	case l.Scope.Project != c.Project:
@@ -316,6 +318,9 @@ func (v *View) checkLimit(scope cairn.QuotaScope, r cairn.QuotaResource, charges
 	}
 	if needed <= limit {
 		return nil
+	}
+	if r == cairn.QuotaUnencrypted && limit == 0 {
+		return wrapf(cairn.ErrQuota, "%s: requires encryption; only shares and volumes whose type has %s=true can be added", v.describeScope(scope), cairn.SpecEncrypted)
 	}
 	err := wrapf(cairn.ErrQuota, "%s: %s: %s asked, but the limit is %s; an administrator can raise it", v.describeScope(scope), r, asked, rule.format(limit))
 	if scope.User != "" || scope.Type != "" || rule.items[0] == meterDocuments {

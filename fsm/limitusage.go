@@ -31,6 +31,7 @@ var resourceRules = []resourceRule{
 	{cairn.QuotaGroupSnapshots, []meteredItem{meterGroupSnapshots}, false, ""},
 	{cairn.QuotaShareNetworks, []meteredItem{meterShareNetworks}, false, ""},
 	{cairn.QuotaServiceAddresses, []meteredItem{meterServiceAddresses}, false, ""},
+	{cairn.QuotaUnencrypted, []meteredItem{meterShares}, false, ""},
 	{cairn.QuotaVolumes, []meteredItem{meterShares}, true, ""},
 	{cairn.QuotaVolumeSize, []meteredItem{meterOnlyReplicas, meterReplicas}, true, ""},
 	{cairn.QuotaVolumeTotalSize, []meteredItem{meterShares, meterSnapshots}, true, ""},
@@ -53,8 +54,10 @@ func ruleOf(r cairn.QuotaResource) (resourceRule, bool) {
 	return resourceRules[i], true
 }
 
-// hasType reports whether what the resource counts has a share type.
-func (r resourceRule) hasType() bool { return r.items[0] <= meterSnapshots }
+// hasType reports whether the resource can be limited for a share type.
+func (r resourceRule) hasType() bool {
+	return r.items[0] <= meterSnapshots && r.resource != cairn.QuotaUnencrypted
+}
 
 // isPerShare reports whether the limit applies to each share, and not to their sum.
 func (r resourceRule) isPerShare() bool {
@@ -98,6 +101,9 @@ func (v *View) countsAgainst(c charge, r resourceRule) bool {
 		return false
 	case item == meterServiceAddresses:
 		return true
+	case r.resource == cairn.QuotaUnencrypted:
+		t := v.Type(c.class)
+		return t == nil || !t.IsEncrypted()
 	case item == meterDocuments:
 		return c.class == r.documentKind
 	case item == meterGroups:
@@ -138,9 +144,9 @@ type LimitStatus struct {
 
 // LimitStatuses returns the limits and usage of a project, of the types that it can use, of its
 // users that have limits, and of one more user, who may be "". For the project "", it returns the
-// defaults. It omits the resources that are unused and have no limit. Members can create any number
-// of kinds of documents, so it also omits the kinds that have no limit and are not in
-// documentKinds.
+// defaults. It omits the resources that are unused and have no limit, and cairn.QuotaUnencrypted if
+// it has none. Members can create any number of kinds of documents, so it also omits the kinds that
+// have no limit and are not in documentKinds.
 func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds ...string) (statuses []LimitStatus) {
 	scopes := map[string]cairn.QuotaScope{}
 	add := func(s cairn.QuotaScope) { scopes[scopeKey(s)] = s }
@@ -160,7 +166,7 @@ func (v *View) LimitStatuses(project cairn.ProjectID, user string, documentKinds
 			if scopes[key].Type != "" && !r.hasType() {
 				continue
 			}
-			if s := v.limitStatus(scopes[key], r); s.Max != cairn.Unlimited || s.IsOwn || s.Used > 0 {
+			if s := v.limitStatus(scopes[key], r); s.Max != cairn.Unlimited || s.IsOwn || s.Used > 0 && r.resource != cairn.QuotaUnencrypted {
 				statuses = append(statuses, s)
 			}
 		}

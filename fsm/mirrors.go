@@ -263,7 +263,7 @@ func (tx *Tx) ejectMirrors(share *cairn.Share) {
 // createMirrorSet gives a new volume its set, if its type replicates synchronously.
 func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	t := tx.EffectiveType(share, tx.Type(share.Type))
-	if c.Found.IsOnVolume {
+	if c.Found.IsOnVolume || c.Found.Key != "" {
 		return tx.adoptVolumeShare(share, t)
 	}
 	if t.Replication != cairn.ReplicationSync {

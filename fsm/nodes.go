@@ -348,12 +348,15 @@ func (tx *Tx) dropLostReplica(r *cairn.Replica, node *cairn.Node) error {
 		return nil
 	}
 	share := *tx.Share(r.Share)
-	if share.Status != cairn.StatusDeleting {
+	wasDeleting := share.Status == cairn.StatusDeleting
+	if !wasDeleting {
 		if err := transitionStatus(share.Ref(), &share.Status, cairn.StatusDeleting); err != nil {
 			return err
 		}
 	}
-	tx.dropShare(&share)
+	if tx.dropShare(&share); wasDeleting { // Otherwise the disk may return, and needs the key.
+		tx.dropKeyIfUnused(share.Key)
+	}
 	if share.Bin.At != 0 {
 		return nil
 	}

@@ -27,6 +27,8 @@ type Found struct {
 	Snapshots []FoundSnapshot
 	// IsOnVolume is set if the orphan was a replica of a share with Share.IsOnVolume.
 	IsOnVolume bool `json:",omitempty" since:"9"`
+	// Key is the key that the pool records for the orphan's data, or "".
+	Key cairn.VolumeKeyID `json:",omitempty" since:"11"`
 }
 
 // FoundSnapshot describes a snapshot of an orphan. CutAt is its creation time, or 0 if unknown.
@@ -88,7 +90,7 @@ func (f *Found) recordSnapshots(tx *Tx, s *cairn.Share) error {
 		}
 		putRow(tx, tx.snapshots, &cairn.Snapshot{
 			ID: found.ID, Share: s.ID, Project: s.Project, Name: found.Name, Size: s.Size, Status: cairn.StatusAvailable,
-			CreatedAt: cmp.Or(found.CutAt, tx.meta.At), Order: tx.nextSnapshotOrder(s.ID),
+			CreatedAt: cmp.Or(found.CutAt, tx.meta.At), Order: tx.nextSnapshotOrder(s.ID), Key: s.Key,
 		})
 		putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: found.ID, Replica: s.Active, Want: cairn.Present, Have: cairn.Present})
 	}

@@ -276,7 +276,7 @@ func (r *report) addDivergedSnapshot(keep cairn.Divergence, size int64) {
 // storeDivergedSnapshot completes and stores the row of a snapshot that the replica has.
 func (r *report) storeDivergedSnapshot(row *cairn.Snapshot) {
 	row.Share, row.Project, row.Order = r.share.ID, r.share.Project, r.nextSnapshotOrder(r.share.ID)
-	row.Status, row.Diverged = cairn.StatusAvailable, true
+	row.Status, row.Diverged, row.Key = cairn.StatusAvailable, true, r.share.Key
 	putRow(r.Tx, r.snapshots, row)
 	putRow(r.Tx, r.instances, &cairn.SnapshotInstance{Snapshot: row.ID, Replica: r.replica.ID, Want: cairn.Present, Have: cairn.Present})
 	r.adjustUsage(&r.share, cairn.Limits{Snapshots: 1, SnapshotBytes: row.Size}, +1)

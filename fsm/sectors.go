@@ -46,8 +46,11 @@ func (tx *Tx) checkSectorSize(s *cairn.Share, t *cairn.ShareType) error {
 }
 
 // checkSectorMultiple rejects a size that is not a multiple of the volume's sector size. Volumes
-// with the default sector size accept any size.
+// with the default sector size accept any size, unless they are encrypted.
 func checkSectorMultiple(s *cairn.Share, size int64) error {
+	if s.IsEncrypted() && size%cairn.DefaultSectorSize != 0 {
+		return wrapf(cairn.ErrInvalid, "%s: size %d: want a multiple of %d bytes, which is the unit of encryption", s.Ref(), size, cairn.DefaultSectorSize)
+	}
 	if s.SectorSize > cairn.DefaultSectorSize && size%s.SectorSize != 0 {
 		return wrapf(cairn.ErrInvalid, "%s: size %d: want a multiple of its sector size, %d bytes", s.Ref(), size, s.SectorSize)
 	}

@@ -138,6 +138,7 @@ const (
 	sharesByServer    = 7
 	sharesGatedByType = 8
 	sharesApart       = 9
+	sharesByKey       = 10
 
 	replicasByShare   = 0
 	replicasByPool    = 1
@@ -254,7 +255,7 @@ func newShareTables() shareTables {
 				}
 				return string(s.ID)
 			},
-			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey, typeIndexKeyIfGated, projectIndexKeyIfApart),
+			shareIndexKeyIfUnhealthy, shareNameKeyIfPublished, serverIndexKey, typeIndexKeyIfGated, projectIndexKeyIfApart, keyIndexKeyIfEncrypted),
 			taskOwnerKey(func(r *cairn.Share) string { return string(r.ID) }),
 			ledgerCharges(chargesAffectedByShare),
 			projectAccounting(func(r *cairn.Share) cairn.ProjectID { return r.Project }, func(r *cairn.Share) int {

@@ -59,6 +59,8 @@ func convertOperation() *Operation {
 type conversionParams struct {
 	Type     string `json:"type"`
 	Replicas int64  `json:"replicas"`
+	// Key encrypts the new volume, or is "".
+	Key cairn.VolumeKeyID `json:"key,omitempty"`
 }
 
 func paramsOfConversion(t *cairn.Task) (p conversionParams) {
@@ -167,7 +169,12 @@ func (c *RetypeShare) startConversion(tx *Tx, share *cairn.Share, t *cairn.Share
 	}
 	converted := *share
 	converted.Type = t.Name
-	params, err := json.Marshal(conversionParams{t.Name, c.DesiredReplicas})
+	if t.IsEncrypted() {
+		if err := tx.giveNewKey(&converted, c.Key); err != nil {
+			return err
+		}
+	}
+	params, err := json.Marshal(conversionParams{t.Name, c.DesiredReplicas, converted.Key})
 	if err != nil {
 		return err
 	}
@@ -301,7 +308,7 @@ func (tx *Tx) switchToVolume(old *cairn.Share, task *cairn.Task) error {
 		return tx.switchToLargerVolume(old, task)
 	}
 	params, share := paramsOfConversion(task), *old
-	share.IsOnVolume, share.FormattedSize = true, tx.FormattedSizeFor(share.Size)
+	share.IsOnVolume, share.FormattedSize, share.Key = true, tx.FormattedSizeFor(share.Size), params.Key
 	t := tx.OfferedType(params.Type)
 	if t == nil || !t.PutsFilesOnVolume() {
 		return notFoundError(cairn.KindType, params.Type)
@@ -358,6 +365,7 @@ func (tx *Tx) abortConversion(task *cairn.Task, state cairn.TaskState, fault cai
 			tx.requestStandbyDeletion(share, tx.Replica(target.ID))
 		default:
 			tx.requestStandbyDeletion(share, target)
+			tx.dropKeyIfUnused(paramsOfConversion(task).Key)
 		}
 		if state == cairn.TaskFailed && isExtensionByCopy(task) {
 			tx.emitEvent("share.extend_failed", share.Project, share.Ref(), share.Name, share.Size, fault.Message)

@@ -69,6 +69,8 @@ type CreateShare struct {
 	AnyType bool `since:"8"`
 	// Reimage, if set, starts a reimage of the new volume, which is then never available and empty.
 	Reimage Lease `since:"9"`
+	// Key is a new key. It is used if the type is encrypted and the share starts without data.
+	Key *cairn.VolumeKey `json:",omitempty" since:"11"`
 }
 
 func (*CreateShare) opCode() Op { return OpCreateShare }
@@ -114,6 +116,9 @@ func (c *CreateShare) createShare(tx *Tx, opts createOptions) (string, error) {
 	row := c.Share
 	row.Creator = tx.meta.Creator
 	if err := tx.setVolumeLayout(&row, c.Adopt != ""); err != nil {
+		return "", err
+	}
+	if err := c.setKey(tx, &row); err != nil {
 		return "", err
 	}
 	if err := tx.chargeQuota(&row, cairn.Limits{Shares: 1}); err != nil {

@@ -63,6 +63,8 @@ type RetypeShare struct {
 	IsConversion bool `since:"9"`
 	// VerifiesFirst postpones the end of synchronous replication until a scrub has ended.
 	VerifiesFirst bool `since:"11"`
+	// Key is a new key. It is used if the type is encrypted and the share is not.
+	Key *cairn.VolumeKey `json:",omitempty" since:"11"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -306,7 +308,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	if err := tx.checkGroupAllowsType(tx.Group(s.Group), s, t); err != nil {
 		return err
 	}
-	return tx.checkSectorSize(s, t)
+	return cmp.Or(tx.checkSectorSize(s, t), checkSameEncryption(s, t))
 }
 
 // hasStandbysAfterRetype ignores a running move, and the unreachable replica that a retype has left.

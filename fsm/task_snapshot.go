@@ -141,7 +141,7 @@ func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
 		return err
 	}
 	row.Project, row.Size, row.Status, row.Fault, row.CreatedAt = share.Project, share.Size, "", cairn.Fault{}, tx.meta.At
-	row.Order, row.Diverged = tx.nextSnapshotOrder(share.ID), false
+	row.Order, row.Diverged, row.Key = tx.nextSnapshotOrder(share.ID), false, share.Key
 	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusCreating); err != nil {
 		return err
 	}

@@ -434,6 +434,7 @@ func (tx *Tx) finishShareDeletion(share *cairn.Share) bool {
 	}
 	active := tx.Replica(share.Active)
 	tx.dropShare(share)
+	tx.dropKeyIfUnused(share.Key)
 	// Emit no event for a recycled share, which got its deletion event when it entered the recycle
 	// bin.
 	if share.Bin.Closed {

@@ -70,6 +70,9 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	if !tx.hasSameMirroring(&row, tx.Type(row.Type)) {
 		return "", wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was created again, and differs in synchronous replication or %s", old.Ref(), row.Type, cairn.SpecMinCopies)
 	}
+	if row.IsEncrypted() != tx.Type(row.Type).IsEncrypted() {
+		return "", wrapf(cairn.ErrPrecondition, "%s: cannot be restored: its type %s was created again, and differs in the extra spec %s", old.Ref(), row.Type, cairn.SpecEncrypted)
+	}
 	if err := tx.checkTypeOffered(&row); err != nil {
 		return "", err
 	}

@@ -50,6 +50,9 @@ func (c *UnmanageShare) apply(tx *Tx) (string, error) {
 	if err != nil {
 		return "", err
 	}
+	if share.IsEncrypted() {
+		return "", wrapf(cairn.ErrNotSupported, "%s: cannot be unmanaged, because its data is unreadable without the cluster's key; copy it from a client", share.Ref())
+	}
 	if share.IsOnVolume {
 		return "", wrapf(cairn.ErrNotSupported, "%s: cannot be unmanaged, because its pool has an image of its file system instead of its files; copy them from a client, or restore a backup with another type", share.Ref())
 	}

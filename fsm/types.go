@@ -173,7 +173,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	case t.MountSnapshots && t.Format != cairn.FormatFiles:
 		return wrapf(cairn.ErrInvalid, "type %s: only snapshots of file shares can be mounted", t.Name)
 	}
-	if err := checkText("driver", t.Driver, maxMetadataKey, false); err != nil {
+	if err := cmp.Or(tx.checkEncryptionSpec(t), checkText("driver", t.Driver, maxMetadataKey, false)); err != nil {
 		return err
 	}
 	if _, err := cairn.RecycleRetention(t.Specs); err != nil {

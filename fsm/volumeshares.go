@@ -158,10 +158,14 @@ func (tx *Tx) recordRollback(id cairn.ShareID) {
 	}
 }
 
-// adoptVolumeShare creates the mirror set for the orphan of a share on a volume. As after a retype,
-// its first primary replaces the metadata, which belongs to the former share.
+// adoptVolumeShare creates the mirror set for an orphan that only a primary can serve: that of a
+// share on a volume, or an encrypted one. As after a retype, its first primary replaces the metadata,
+// which belongs to the former share.
 func (tx *Tx) adoptVolumeShare(s *cairn.Share, t *cairn.ShareType) error {
-	if minCopies, _ := t.MinCopies(); !s.IsOnVolume || minCopies != 1 { // A stored type is valid.
+	switch minCopies, _ := t.MinCopies(); { // A stored type is valid.
+	case s.IsEncrypted() && minCopies != 1:
+		return wrapf(cairn.ErrNotSupported, "%s: the orphan is one replica; manage it with an encrypted type that has %s=1, and then retype it", s.Ref(), cairn.SpecMinCopies)
+	case !s.IsEncrypted() && (!s.IsOnVolume || minCopies != 1):
 		return wrapf(cairn.ErrNotSupported, "%s: the orphan has a file system on a volume; manage it with type %s, and then retype it", s.Ref(), cairn.LocalShareType)
 	}
 	putRow(tx, tx.mirrorSets, &cairn.MirrorSet{Share: s.ID, MinCopies: 1, TargetCopies: 1, NeedsRescan: true})

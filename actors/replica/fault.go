@@ -23,6 +23,7 @@ var faultCodes = []struct {
 	err  error
 	code cairn.FaultCode
 }{
+	{errKey, cairn.FaultKey},
 	{errExport, cairn.FaultExport},
 	{errNotReverted, cairn.FaultNoRevert},
 	{mirror.ErrMirrorsCannotGrow, cairn.FaultUnsupport},

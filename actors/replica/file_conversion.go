@@ -158,8 +158,12 @@ func (c *fileConversion) fillVolume(ctx context.Context, stop context.CancelCaus
 	if err := c.useSource(ctx, mounter, true, func(*tree.Dir) error { return nil }); err != nil {
 		return err
 	}
+	cipher, err := c.openCipher(ctx, c.view.KeyOf(c.want.Replica))
+	if err != nil {
+		return err
+	}
 	// The metadata is created now, so that a full pool fails the conversion while the old replica exists.
-	store, err := volume.Recreate(ctx, volume.Config{Pool: pool, Replica: c.id, Specs: c.want.Specs, Writers: c.mirrorWriters}, c.buildCreateSpec())
+	store, err := volume.Recreate(ctx, volume.Config{Pool: pool, Replica: c.id, Specs: c.want.Specs, Writers: c.mirrorWriters}, c.buildCreateSpec(), cipher)
 	if err != nil {
 		return fmt.Errorf("create the volume: %w", err)
 	}

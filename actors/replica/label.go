@@ -8,16 +8,18 @@ import (
 )
 
 // Label describes a replica as of its creation. The pool stores it with the object, in the form
-// "PROJECT/NAME:SHARE[:files][:async]".
+// "PROJECT/NAME:SHARE[:key=KEY][:files][:async]".
 type Label struct {
 	Name    string        // project and name of the share, which may have been reused
 	Share   cairn.ShareID // empty if the object predates fsm.HealingVersion
 	IsAsync bool          // see cairn.Replica
 	// IsOnVolume marks a volume with a share's file system, whose blocks no tenant has written.
 	IsOnVolume bool
+	Key        cairn.VolumeKeyID // empty unless the replica was created encrypted
 }
 
 const (
+	keyLabelPrefix   = ":key="
 	filesLabelSuffix = ":files"
 	asyncLabelSuffix = ":async"
 )
@@ -26,8 +28,9 @@ const (
 func ParseLabel(text string) Label {
 	text, isAsync := strings.CutSuffix(text, asyncLabelSuffix)
 	text, isOnVolume := strings.CutSuffix(text, filesLabelSuffix)
+	text, key, _ := strings.Cut(text, keyLabelPrefix)
 	name, share, _ := strings.Cut(text, ":")
-	return Label{Name: name, Share: cairn.ShareID(share), IsAsync: isAsync, IsOnVolume: isOnVolume}
+	return Label{Name: name, Share: cairn.ShareID(share), IsAsync: isAsync, IsOnVolume: isOnVolume, Key: cairn.VolumeKeyID(key)}
 }
 
 func (s *subject) formatLabel() string {
@@ -37,6 +40,9 @@ func (s *subject) formatLabel() string {
 		return text // An older release would take the rest for a part of the name.
 	}
 	text += ":" + string(share.ID)
+	if key := s.view.KeyOf(s.want.Replica); key != "" {
+		text += keyLabelPrefix + string(key)
+	}
 	if share.IsOnVolume || s.want.Replica.Want.IsConversionTarget {
 		text += filesLabelSuffix
 	}

@@ -121,6 +121,7 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	var blocked error
 	if volume != nil {
 		m.enableChecksums(ctx, volume)
+		m.loadKey(ctx, volume)
 		m.refillBallast()
 		if err := m.continueClone(ctx, volume); err != nil {
 			return decision{}, err
@@ -145,6 +146,9 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 	if !m.view.CanLead(row) {
 		volume.lead(0, nil)
 		return nil
+	}
+	if volume.keyErr != nil {
+		return volume.keyErr
 	}
 	volume.lead(row.Epoch, mirrorCluster{m.Actor, m.id, row.Epoch})
 	wait := time.Duration(0)
@@ -349,12 +353,15 @@ func (m *syncStrategy) buildMirrorSpec() drivers.CreateSpec {
 }
 
 // reportReplicationHealth reports why a mirror does not follow although its node is up, or why the
-// checksums or the measurements of free space fail.
+// checksums, the key or the measurements of free space fail.
 func (m *syncStrategy) reportReplicationHealth(context.Context) {
 	if m.cfg.ObserveReplication == nil {
 		return
 	}
 	failure := cmp.Or(m.results.failed[stepKey{OpSync, ""}], m.findMirrorVolume(m.id).checkSums(), m.checkGauges())
+	if m.want.Replica.Role == cairn.RoleStandby { // The active replica has a fault instead.
+		failure = cmp.Or(m.findMirrorVolume(m.id).checkKey(), failure)
+	}
 	for _, status := range m.MirrorStatus(m.id) {
 		view := m.cfg.Viewer.View() // The primary may have ejected a mirror that was removed during this pass.
 		if r := view.Replica(status.Replica); r != nil && r.Want.Presence == cairn.Present && status.Err != nil && !status.IsCatchingUp && isReadyToMirror(view, r) {

@@ -43,7 +43,10 @@ type mirrorVolume struct {
 
 	sumsErr        error       // why the checksums could not be created; only the actor uses it
 	recordErr      error       // the same for the record of changes and the log
+	keyErr         error       // the same for the key
 	hasFailingSums atomic.Bool // whether the last poll found that they cannot be stored
+	// encryption is set before the replica first runs as the primary.
+	encryption atomic.Pointer[volume.Encryption]
 
 	mu sync.Mutex
 	// leadEpoch is the epoch in which the replica runs as the primary, or 0.
@@ -320,7 +323,7 @@ func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
 func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
 	for pause := time.Duration(0); ; {
 		start := time.Now()
-		err := v.Lead(ctx, cluster, func(p *volume.Primary) { v.publish(ctx, p, nil) })
+		err := v.Lead(ctx, cluster, *v.encryption.Load(), func(p *volume.Primary) { v.publish(ctx, p, nil) })
 		v.publish(ctx, nil, err)
 		if time.Since(start) > 2*maxLeadPause {
 			pause = 0

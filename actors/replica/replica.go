@@ -82,6 +82,8 @@ type Config struct {
 	IsNodeSilent func(cairn.NodeID) bool
 	// MeasurePool calls Actor.MeasurePool on another node. If it is nil, pools have no reserve.
 	MeasurePool func(context.Context, cairn.NodeID, cairn.PoolID) (space.Free, error)
+	// OpenKey decrypts the key of a volume. It is nil on a node that cannot serve encrypted data.
+	OpenKey func(context.Context, cairn.VolumeKey) ([]byte, error)
 	// PaceScrub and PaceCopies limit what scrubs read, and what primaries send to mirrors that catch
 	// up. They may be nil.
 	PaceScrub, PaceCopies func(ctx context.Context, bytes int) error

@@ -78,7 +78,7 @@ func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm
 			report.Orphans = append(report.Orphans, fsm.OrphanedReplica{
 				Replica: orphan.ID, Share: share, Term: history.Term, Epoch: orphan.Epoch,
 				IsAsync:    label.IsAsync && history.IsPartial, // A promotion makes it a complete mirror.
-				NeverAdopt: row != nil && row.HasBlockReplicas() != (orphan.Format == cairn.FormatBlock),
+				NeverAdopt: row != nil && (row.HasBlockReplicas() != (orphan.Format == cairn.FormatBlock) || !hasKeyOf(row, orphan)),
 			})
 		}
 	}

@@ -237,7 +237,7 @@ func (s WantSnapshot) isMounted() bool { return s.Want == cairn.Present && len(s
 // shouldExport reports whether the replica itself should be exported. It is false while a revert is
 // requested; planSteps explains why.
 func (w *Want) shouldExport() bool {
-	if w.isMirrored && w.primary == nil || w.isConverting {
+	if (w.isMirrored || w.Share.IsEncrypted()) && w.primary == nil || w.isConverting {
 		return false
 	}
 	return w.Share.Protocol != "" && !w.Share.Deleted() && !w.isIncomplete && !w.lacksServer() && w.isWritable() && w.Replica.Want.Revert == ""

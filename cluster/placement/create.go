@@ -162,6 +162,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 	} else if err != nil {
 		return nil, err
 	}
+	if _, err := v.CheckInheritedEncryption(&share, kind, c.Found); err != nil {
+		return nil, err
+	}
 	if origin != nil {
 		if err := fsm.CheckCloneLayout(origin, kind); err != nil {
 			return nil, err

@@ -69,6 +69,7 @@ export function draw(main, answers, events, session, at) {
       ['Project', share.project], ['Type', share.type], ['Protocol', share.protocol], ['Share network', share.network && h('a', { href: `#/network/${share.networkId}` }, share.network)],
       ['Share server', share.server], ['Group', share.group && h('a', { href: `#/group/${share.groupId}` }, share.group)],
       ['Description', share.description], ['Created', formatTime(share.createdAt)], ['Protected', share.protected && 'it cannot be deleted'],
+      ['Encrypted', share.encryptionKeyId && `with key ${share.encryptionKeyId}`],
       ['Read-only', share.readOnly && 'hosts can attach it only for reading'], ['Reserved for', share.reservations?.map(one => one.consumer || 'a host').join(', ')],
       ['Pinned to its node by', share.pinningHosts?.join(', ')],
     ]),

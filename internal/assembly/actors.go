@@ -106,7 +106,7 @@ func (n *Node) assembleReplicas() {
 	n.Replicas = replica.New(replica.Config{
 		Node: n.self, Viewer: n.Member, Applier: reports, Pools: n.config.Pools().Drivers(), Exporters: parts.Exporters, Mounter: parts.Mounter,
 		Puller: n.client, Asker: n.client, MeasurePool: n.client.MeasurePool, DialMirror: n.Member.DialMirror, Hint: hints.Publish, Wake: n.Runtime.Wake,
-		PaceScrub: parts.Scrub.Pace, CanRaiseScrubRate: parts.Scrub.Limit == 0, IsNodeSilent: n.Member.IsSilent,
+		PaceScrub: parts.Scrub.Pace, CanRaiseScrubRate: parts.Scrub.Limit == 0, IsNodeSilent: n.Member.IsSilent, OpenKey: n.Member.OpenVolumeKey,
 		PaceCopies: func(ctx context.Context, bytes int) error { return n.server.Pace(ctx, bytes) },
 		ObserveReplication: func(id cairn.ReplicaID, err error) {
 			n.config.Loops.RecordResult(cairn.LoopID{Loop: cairn.LoopReplication, Instance: string(id)}, err)

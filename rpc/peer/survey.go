@@ -98,7 +98,7 @@ func mergeOrphansIntoPage(page *peerv1.SurveyStorageResponse, orphans []drivers.
 
 func orphanToPB(o drivers.Object) *peerv1.ForeignObject {
 	label := replica.ParseLabel(o.Label)
-	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: label.Name, OnVolume: label.IsOnVolume, Sealed: o.Sealed, CreatedAt: replica.CreationTime(string(o.ID))}
+	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: label.Name, OnVolume: label.IsOnVolume, KeyId: string(replica.RecordedKey(o)), Sealed: o.Sealed, CreatedAt: replica.CreationTime(string(o.ID))}
 	slices.SortFunc(o.Snapshots, func(a, b drivers.SnapshotObject) int { return cmp.Compare(a.Order, b.Order) })
 	for _, snap := range o.Snapshots {
 		if id := string(snap.ID); snap.Ready {

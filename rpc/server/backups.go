@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -136,7 +137,7 @@ func (s *backupService) restoreIntoShare(ctx context.Context, req *pb.RestoreBac
 	if share.IsVolume() {
 		from, err := s.findBackup(ctx, req.GetRepository(), req.GetId())
 		if err == nil {
-			err = checkSectorSizeOfBackup(v, from, share)
+			err = cmp.Or(checkSectorSizeOfBackup(v, from, share), checkKeepsEncryption(req, from, v.Type(share.Type)))
 		}
 		if err != nil {
 			return nil, err

@@ -83,6 +83,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 		response.Backup = &pb.Backup{
 			Id: b.ID, Repository: task.Repository, Share: qualifiedShareName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
 			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored, Task: string(task.ID),
+			Encrypted: share.IsEncrypted(),
 		}
 	}
 	return response, nil
@@ -192,7 +193,7 @@ func (s *backupService) startOverwrite(ctx context.Context, req *pb.RestoreBacku
 		return &fsm.OverwriteVolume{Share: id, Task: task, Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize()}
 	}
 	out, _, err := s.commitShareCommand(ctx, req.GetMutation(), cmp.Or(req.GetOverwrite(), req.GetInPlace()), req.GetProject(), func(v *fsm.View, share *cairn.Share) (fsm.Command, error) {
-		if err := checkSectorSizeOfBackup(v, from, share); err != nil {
+		if err := cmp.Or(checkSectorSizeOfBackup(v, from, share), checkKeepsEncryption(req, from, v.Type(share.Type))); err != nil {
 			return nil, err
 		}
 		c := command(share.ID)
@@ -253,15 +254,20 @@ func (s *backupService) startRestore(ctx context.Context, req *pb.RestoreBackupR
 				if req.GetType() == "" && yieldingTypeOfBackup(from) != nil {
 					c.Share.Type = typeOfBackup(v, from)
 				}
-				cmd, err := s.planCreateShare(v, c)
+				cmd, err := s.planCreateShare(ctx, v, c)
 				if err != nil {
 					return nil, err
 				}
-				if inner, _ := unwrapCreateCommand(cmd); inner.Share.IsOnVolume || v.FindTypeForCreation(inner.Share.Type).PutsFilesOnVolume() {
+				inner, _ := unwrapCreateCommand(cmd)
+				t := v.FindTypeForCreation(inner.Share.Type)
+				if err := checkKeepsEncryption(req, from, t); err != nil {
+					return nil, err
+				}
+				if inner.Share.IsOnVolume || t.PutsFilesOnVolume() {
 					start.Fallback = 0 // Its size cannot change during the restore.
 					if i == 0 && len(sizes) > 1 {
 						c.Share.Size, sizes[1] = restoreSizeOnVolume(v, from, create.GetType()), size
-						if cmd, err = s.planCreateShare(v, c); err != nil {
+						if cmd, err = s.planCreateShare(ctx, v, c); err != nil {
 							return nil, err
 						}
 					}

@@ -27,7 +27,7 @@ func (s *shareService) CreateShares(ctx context.Context, req *pb.CreateSharesReq
 		mutation: req.GetMutation(),
 		build: func(*fsm.View) (fsm.Command, error) {
 			draft = s.cfg.State.Machine().Draft()
-			return s.planShareBatch(draft, batch)
+			return s.planShareBatch(ctx, draft, batch)
 		},
 		replay: func(string) fsm.Command {
 			cmd := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
@@ -84,10 +84,10 @@ func parseCreateSharesRequest(who *caller, req *pb.CreateSharesRequest) (batch [
 
 // planShareBatch chooses pools for a batch of new shares. It adds each share to a draft state
 // before it places the next. Otherwise all shares would go to the same pool.
-func (s *Server) planShareBatch(draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
+func (s *Server) planShareBatch(ctx context.Context, draft *fsm.Draft, batch []*creation) (fsm.Command, error) {
 	all := &fsm.CreateShares{Shares: make([]fsm.CreateFromSnapshot, len(batch))}
 	for i, c := range batch {
-		cmd, err := s.planCreateShare(draft.View, c)
+		cmd, err := s.planCreateShare(ctx, draft.View, c)
 		if err == nil {
 			err = draft.Try(fsm.Meta{At: s.nowNanos()}, cmd).Err
 		}

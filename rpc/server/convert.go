@@ -61,7 +61,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		out.TypeId = string(t.ID())
 	}
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
-	out.Scrub = scrubPB(v, s.ID)
+	out.Scrub, out.EncryptionKeyId = scrubPB(v, s.ID), string(s.Key)
 	out.BackupSchedule, out.BackupScheduleInheritedFrom = resolveBackupSchedule(v, s)
 	for r := range v.ReplicasOf(s.ID) {
 		if pool := v.Pool(r.Pool); pool != nil && pool.HasLinearHistory() {
@@ -224,7 +224,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 		Status: string(s.Status), Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), Diverged: s.Diverged,
 		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator,
 	}
-	out.Origin = v.SnapshotOrigin(s.ID)
+	out.Origin, out.EncryptionKeyId = v.SnapshotOrigin(s.ID), string(s.Key)
 	if groupSnap := v.GroupSnapshot(s.GroupSnapshot); groupSnap != nil {
 		out.GroupSnapshot, out.GroupSnapshotId = v.GroupSnapshotRef(groupSnap).Name, string(groupSnap.ID)
 	}

@@ -173,7 +173,7 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 	out, err := s.commitMutation(ctx, change{
 		mutation: m,
 		buildLocal: func(v *fsm.View) (fsm.Command, error) {
-			cmd, err := s.planCreateShare(v, c)
+			cmd, err := s.planCreateShare(ctx, v, c)
 			// Retry with a linearizable read, because the share found in stale state may have been
 			// deleted, and a name may denote another network by now.
 			if err == nil && (c.Exists || c.network != "" || c.server != "") {
@@ -181,7 +181,7 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 			}
 			return cmd, err
 		},
-		build: func(v *fsm.View) (fsm.Command, error) { return s.planCreateShare(v, c) },
+		build: func(v *fsm.View) (fsm.Command, error) { return s.planCreateShare(ctx, v, c) },
 		replay: func(string) fsm.Command {
 			if c.caller.cachedImage != "" {
 				return &fsm.CreateFromSnapshot{Create: fsm.CreateFencedShare{Create: fsm.CreateShare{Share: c.Share}}}
@@ -198,7 +198,7 @@ func (s *Server) commitCreateShare(ctx context.Context, m *pb.Mutation, c *creat
 // errNeedsCurrentState makes buildCommand retry with a linearizable read.
 var errNeedsCurrentState = errors.New("the node's local state may be stale")
 
-func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) {
+func (s *Server) planCreateShare(ctx context.Context, v *fsm.View, c *creation) (fsm.Command, error) {
 	if c.group != "" {
 		g, err := c.caller.findGroup(v, c.group, string(c.Share.Project))
 		if err != nil {
@@ -212,12 +212,18 @@ func (s *Server) planCreateShare(v *fsm.View, c *creation) (fsm.Command, error) 
 	c.AnyType = c.caller.mayUseAnyType(v)
 	planner := placement.Planner{Free: s.cfg.PoolFree}
 	cmd, err := planner.Create(v, &c.Creation, c)
-	if err == nil && c.caller.cachedImage != "" {
+	if err != nil {
+		return nil, err
+	}
+	if c.caller.cachedImage != "" {
 		return s.planWithImageCache(v, c, cmd)
 	}
-	if err == nil && c.isReimaged {
-		create, _ := unwrapCreateCommand(cmd)
+	create, _ := unwrapCreateCommand(cmd)
+	if c.isReimaged {
 		create.Reimage = s.newImportExportLease("")
+	}
+	if !c.IsClone() && c.Adopt == "" {
+		create.Key, err = s.newKeyFor(ctx, v.FindTypeForCreation(create.Share.Type))
 	}
 	return cmd, err
 }

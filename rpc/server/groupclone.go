@@ -76,7 +76,7 @@ func (s *groupService) planMemberShareClone(ctx context.Context, v *fsm.View, id
 	if err := c.validateAndAssignID(string(group.Project)); err != nil {
 		return nil, err
 	}
-	command, err := s.planCreateShare(v, c)
+	command, err := s.planCreateShare(ctx, v, c)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", c.Share.Name, err)
 	}

@@ -41,7 +41,8 @@ func (s *Server) planImageClone(v *fsm.View, c *creation, plain *fsm.CreateShare
 		return nil, fmt.Errorf("volume %s: %w", c.Share.Name, cairn.ErrExists)
 	case v.CommandVersion() < fsm.ImageCacheVersion, !t.Snapshots, !t.Clone,
 		t.Specs[cairn.SpecClear] == cairn.ClearZero, // No data may outlive its volume.
-		c.Group != "", // A clone would not join the pool of its group.
+		t.IsEncrypted(), // The volumes of all projects would have one key.
+		c.Group != "",   // A clone would not join the pool of its group.
 		len(plain.Replicas) > 1 && t.Replication != cairn.ReplicationSync: // A clone does not wait for standbys.
 		return nil, fmt.Errorf("volume %s: cannot use the image cache: %w", c.Share.Name, cairn.ErrNotSupported)
 	}

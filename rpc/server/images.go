@@ -63,7 +63,7 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 			if err := checkLeasesSupported(v); err != nil {
 				return nil, err
 			}
-			creation, err := s.planCreateShare(v, c)
+			creation, err := s.planCreateShare(ctx, v, c)
 			if err != nil {
 				return nil, err
 			}

@@ -64,7 +64,7 @@ func (s *Server) prepareOrphanAdoption(ctx context.Context, c *creation) error {
 		return fmt.Errorf("object %s: belongs to %s: %w", c.Adopt, v.Share(row.Share).Ref(), cairn.ErrExists)
 	case row != nil: // This is a retry: the orphan has already been adopted.
 		size, format, c.Found.Epoch = v.Share(row.Share).Size, v.Share(row.Share).Format, row.Epoch
-		c.Found.IsOnVolume = v.Share(row.Share).IsOnVolume
+		c.Found.IsOnVolume, c.Found.Key = v.Share(row.Share).IsOnVolume, v.Share(row.Share).Key
 	case found == nil && c.Share.Size == 0:
 		return cairn.CauseNoOrphan.Wrap(fmt.Errorf("pool %s: has no orphan %s: %w", c.Pool, c.Adopt, cairn.ErrNotFound), c.Pool)
 	case found == nil:
@@ -99,7 +99,7 @@ func formatOfObject(o *peerv1.ForeignObject) cairn.Format {
 // orphanEpochAndSnapshots returns the epoch and snapshots that a share inherits when it adopts an
 // orphaned object. The snapshots' names are lost, so they are named after their creation times.
 func orphanEpochAndSnapshots(o *peerv1.Orphan) fsm.Found {
-	found := fsm.Found{Epoch: o.GetEpoch(), IsOnVolume: o.GetOnVolume()}
+	found := fsm.Found{Epoch: o.GetEpoch(), IsOnVolume: o.GetOnVolume(), Key: cairn.VolumeKeyID(o.GetKeyId())}
 	names := make(map[string]int)
 	for _, snap := range o.GetSnapshots() {
 		if snap.GetInternal() {
@@ -119,6 +119,7 @@ func orphanEpochAndSnapshots(o *peerv1.Orphan) fsm.Found {
 
 func orphanPB(v *fsm.View, o *peerv1.Orphan) *pb.Orphan {
 	out := &pb.Orphan{CreatedAt: formatTimestamp(o.GetCreatedAt()), FormerShare: o.GetLabel(), Standby: o.GetSealed()}
+	out.EncryptionKeyId, out.KeyMissing = o.GetKeyId(), o.GetKeyId() != "" && v.VolumeKey(cairn.VolumeKeyID(o.GetKeyId())) == nil
 	newest := int64(0)
 	for _, snap := range o.GetSnapshots() {
 		out.SnapshotIds = append(out.SnapshotIds, snap.GetId())

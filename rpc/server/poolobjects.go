@@ -58,6 +58,9 @@ func poolObjectPB(v *fsm.View, p *cairn.Pool, f *peerv1.ForeignObject) *pb.PoolO
 		if h := f.GetOrphan().GetHistory(); f.GetOrphan().GetOnVolume() && h != nil && h.GetTerm() == 0 {
 			out.Unfit = "it was never served, and may be an unfinished copy"
 		}
+		if out.GetOrphan().GetKeyMissing() {
+			out.Unfit = "it is encrypted with a key that this cluster lacks"
+		}
 		return out
 	}
 	if err := checkPoolObjectName(f.GetName()); err != nil && out.GetUnfit() == "" {

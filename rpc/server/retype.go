@@ -37,6 +37,12 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			retyped.Type = shareType.Name
 			backupNotes = endedBackupNotes(v, share, &retyped, share.Ref().String())
 			c := &fsm.RetypeShare{Share: share.ID, Type: shareType.Name, AnyType: anyType, VerifiesFirst: s.verifiesFirst(v)}
+			if !share.IsEncrypted() {
+				var err error
+				if c.Key, err = s.newKeyFor(ctx, shareType); err != nil {
+					return nil, err
+				}
+			}
 			if fsm.NeedsConversion(share, shareType) {
 				c.Task, c.To.ID, response.Why, response.Outage = task, replica, conversionReason, describeConversion(v, share, shareType)
 				return c, s.planConversion(v, share, shareType, req, c)

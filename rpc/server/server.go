@@ -175,6 +175,8 @@ type Config struct {
 	MirrorStates func(ctx context.Context, node cairn.NodeID, primaries []cairn.ReplicaID) ([]*peerv1.MirrorState, error)
 	Storage
 	Proof
+	// NewVolumeKey generates and wraps a key. If it is nil, nothing can be encrypted.
+	NewVolumeKey func(context.Context) (cairn.VolumeKey, error)
 	// Neutron completes the subnets that name a Neutron network. May be nil.
 	Neutron Neutron
 	// Settings connects the cluster's settings to the nodes. If it is nil, they cannot be changed.

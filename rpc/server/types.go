@@ -127,7 +127,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 			return err
 		}
 	}
-	if key == cairn.SpecMemberPromotion {
+	if key == cairn.SpecMemberPromotion || key == cairn.SpecEncrypted {
 		if err := enumValidator("true", "false")(key, value); err != nil {
 			return err
 		}
@@ -169,7 +169,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 }
 
 // commonSpecs lists the extra specs of both formats that are stored in ShareType.Specs.
-var commonSpecs = []string{cairn.SpecBin, cairn.SpecMemberPromotion, cairn.SpecDefaultReplicas}
+var commonSpecs = []string{cairn.SpecBin, cairn.SpecMemberPromotion, cairn.SpecDefaultReplicas, cairn.SpecEncrypted}
 
 // allowedSpecValues lists the valid values of enumerated extra specs.
 var allowedSpecValues = map[string][]string{

@@ -12,14 +12,14 @@ import (
 
 // restoreInPlace returns a volume to a backup. The volume is the one that has the name target, or
 // else the name in the backup.
-func restoreInPlace(ctx context.Context, r *runner, repository, selector, target string) error {
+func restoreInPlace(ctx context.Context, r *runner, repository, selector, target string, allowsUnencrypted bool) error {
 	backup, err := r.findBackupToRead(ctx, repository, selector)
 	if err != nil {
 		return err
 	}
 	name := trimKindPrefix(cairn.KindVolume, cmp.Or(target, backup.GetShare()))
 	ref := volumes.withKindPrefix(name)
-	in := &pb.RestoreBackupRequest{Repository: repository, Id: backup.GetId(), Project: backup.GetProject(), InPlace: ref, NoWait: true}
+	in := &pb.RestoreBackupRequest{Repository: repository, Id: backup.GetId(), Project: backup.GetProject(), InPlace: ref, NoWait: true, AllowUnencrypted: allowsUnencrypted}
 	var shown []string
 	if !r.flags.change.yes && !r.flags.change.dryRun { // Ask for no confirmation of a request that is rejected.
 		in.Mutation = &pb.Mutation{DryRun: true}

@@ -39,7 +39,7 @@ space for the data that is replaced. File shares cannot be restored in place.
 				return usagef("backup restore: --in-place changes only the data; leave out --size, --type, --proto and --network")
 			}
 			if isInPlace {
-				return restoreInPlace(ctx, r, args[0], args[1], in.GetName())
+				return restoreInPlace(ctx, r, args[0], args[1], in.GetName(), in.GetAllowUnencrypted())
 			}
 			in.Size, in.Repository, in.NoWait = int64(bytes), args[0], true
 			if network != "" {
@@ -52,6 +52,7 @@ space for the data that is replaced. File shares cannot be restored in place.
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "as", "", "`NAME` of the new share or volume, or of the volume for --in-place (default: its name in the backup)")
+	cmd.Flags().BoolVar(&in.AllowUnencrypted, "allow-unencrypted", false, "restore a backup of encrypted data into a share or volume that is not encrypted")
 	cmd.Flags().BoolVar(&isInPlace, "in-place", false, "overwrite the existing volume, after a safety snapshot")
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: as in the backup)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "share type (default: as in the backup)")

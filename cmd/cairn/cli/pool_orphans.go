@@ -26,6 +26,9 @@ func importCommandForOrphan(o *pb.PoolObject) string {
 	if known {
 		command += " --project " + project
 	}
+	if o.GetOrphan().GetEncryptionKeyId() != "" {
+		command += " --type ENCRYPTED-TYPE"
+	}
 	return command
 }
 

@@ -88,6 +88,7 @@ func (o *limitOptions) addFlags(flags *pflag.FlagSet) {
 		cairn.QuotaGroupSnapshots:   "number of group snapshots",
 		cairn.QuotaShareNetworks:    "number of share networks",
 		cairn.QuotaServiceAddresses: "number of service addresses that the cluster assigns",
+		cairn.QuotaUnencrypted:      "number of shares and volumes that are not encrypted (0 requires encryption)",
 		cairn.QuotaVolumeTotalSize:  "total size of volumes and their snapshots, each counted once",
 		cairn.QuotaMaxVolumeSize:    "size of one volume",
 		cairn.QuotaVolumeGroups:     "number of groups with a group type for volumes",

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -52,6 +53,7 @@ var shareView = view[*pb.Share]{
 		{Header: "RESTRICTIONS", Wide: true, Cell: formatRestrictions},
 		{Header: "REDUNDANCY", Wide: true, Cell: formatRedundancy},
 		{Header: "BACKUPS", Wide: true, Cell: formatShareBackups},
+		{Header: "ENCRYPTED", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatBool(s.GetEncryptionKeyId() != "") }},
 	},
 }
 
@@ -214,7 +216,7 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 }
 
 func (a *App) newShareListCmd(n shareKind) *cobra.Command {
-	deleted, unplaced, usage, network := false, false, false, ""
+	deleted, unplaced, usage, unencrypted, network := false, false, false, false, ""
 	cmd := n.newCommand(a, commandSpec{
 		use: "list", short: "List shares", features: withOutput | withProject | withStale,
 		long: "List the shares of a project by name; --project '*' lists those of all projects.",
@@ -224,6 +226,8 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 				return usagef("share list: --network cannot be combined with --deleted or --usage")
 			case unplaced && (deleted || usage || network != ""):
 				return usagef("%s list: --unplaced cannot be combined with another selection", n.kind)
+			case unencrypted && (deleted || usage || unplaced):
+				return usagef("%s list: --unencrypted cannot be combined with --deleted, --usage or --unplaced", n.kind)
 			case unplaced:
 				return r.printUnplacedShares(ctx, n)
 			case deleted:
@@ -238,11 +242,16 @@ func (a *App) newShareListCmd(n shareKind) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return r.print(shareView.newListResult(shares, r.appendProjectName(n.adaptHelpText("no shares"))))
+			none := "no shares"
+			if unencrypted {
+				shares, none = slices.DeleteFunc(shares, func(s *pb.Share) bool { return s.GetEncryptionKeyId() != "" }), "no unencrypted shares"
+			}
+			return r.print(shareView.newListResult(shares, r.appendProjectName(n.adaptHelpText(none))))
 		},
 	})
 	cmd.Flags().BoolVar(&deleted, "deleted", false, n.adaptHelpText("list deleted shares that cairn share restore can bring back"))
 	cmd.Flags().BoolVar(&unplaced, "unplaced", false, n.adaptHelpText("list the recorded requests that no pool fits; cairn share delete ID removes one"))
+	cmd.Flags().BoolVar(&unencrypted, "unencrypted", false, n.adaptHelpText("list only the shares that are not encrypted"))
 	cmd.Flags().BoolVar(&usage, "usage", false, n.adaptHelpText("list how full shares are, fullest first"))
 	if n == fileShares {
 		a.addNetworkFlag(cmd, &network, "only the shares in this share network")

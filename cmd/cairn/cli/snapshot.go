@@ -34,6 +34,7 @@ var snapshotView = view[*pb.Snapshot]{
 			return f.formatSize(s.GetUsage().GetExclusive())
 		}},
 		displayNameColumn[*pb.Snapshot](),
+		{Header: "ENCRYPTED", Wide: true, Cell: func(_ formatter, s *pb.Snapshot) string { return formatBool(s.GetEncryptionKeyId() != "") }},
 	},
 }
 

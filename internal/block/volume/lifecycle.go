@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/crypt"
 )
 
 // Layout says which side objects a replica has in its pool.
@@ -33,8 +35,8 @@ type Ref struct {
 var errNotSupported = fmt.Errorf("the pool does not support this operation: %w", cairn.ErrNotSupported)
 
 // Recreate replaces a closed replica by an empty one of a synchronous volume, and opens it for a
-// writer that precedes its first primary.
-func Recreate(ctx context.Context, cfg Config, spec drivers.CreateSpec) (Writer, error) {
+// writer that precedes its first primary. cipher is nil unless the volume is encrypted.
+func Recreate(ctx context.Context, cfg Config, spec drivers.CreateSpec, cipher *crypt.Cipher) (Writer, error) {
 	if err := DeleteData(ctx, Ref{Pool: cfg.Pool, ID: spec.ID, Epoch: spec.Epoch}); err != nil {
 		return nil, err
 	}
@@ -48,7 +50,15 @@ func Recreate(ctx context.Context, cfg Config, spec drivers.CreateSpec) (Writer,
 	if err != nil {
 		return nil, err
 	}
-	return store, nil
+	if cipher == nil {
+		return store, nil
+	}
+	return encryptedWriter{crypt.NewDevice(store, cipher), store}, nil
+}
+
+type encryptedWriter struct {
+	*crypt.Device
+	io.Closer
 }
 
 // Clone creates the replica that spec describes from a snapshot in the same pool. The caller has just

@@ -3,7 +3,9 @@ package volume
 import (
 	"context"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/crypt"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/space"
 )
@@ -21,10 +23,27 @@ type Primary struct {
 // level deeper than the top layer, whose methods therefore hide those that would bypass it.
 type control struct{ *mirror.Primary }
 
+// Encryption specifies the layer that encrypts a volume. The zero value means that it has none.
+type Encryption struct {
+	Cipher *crypt.Cipher
+	// IsPlain reports whether a snapshot was taken before the volume was encrypted.
+	IsPlain func(cairn.SnapshotID) bool
+}
+
+func (e Encryption) snapshotCipher(_ context.Context, id cairn.SnapshotID) (*crypt.Cipher, error) {
+	if e.IsPlain(id) {
+		return nil, nil
+	}
+	return e.Cipher, nil
+}
+
 // Lead is like mirror.Replica.Lead, but passes the primary with the layers above it.
-func (r *Replica) Lead(ctx context.Context, cluster mirror.Cluster, started func(*Primary)) error {
+func (r *Replica) Lead(ctx context.Context, cluster mirror.Cluster, e Encryption, started func(*Primary)) error {
 	return r.Replica.Lead(ctx, cluster, func(p *mirror.Primary) {
 		var top space.Primary = p
+		if e.Cipher != nil {
+			top = crypt.NewPrimary(top, e.Cipher, e.snapshotCipher)
+		}
 		started(&Primary{Primary: top, control: control{p}, Limiter: space.NewLimiter(top, loggedStore{r.store, r.Replica}, r.onFull)})
 	})
 }

@@ -55,7 +55,7 @@ func (b backup) restoreAsOriginal(r *rest.Request, name string) (*pb.Share, erro
 	if errors.Is(err, cairn.ErrNotFound) {
 		t, err = resource.FindType(r, cairn.FormatBlock, "")
 	}
-	if err = firstError(err, checkNotEncrypted(t)); err != nil {
+	if err = firstError(err, checkEncryptionRecord(t)); err != nil {
 		return nil, err
 	}
 	return b.createVolume(r, &pb.CreateShareRequest{

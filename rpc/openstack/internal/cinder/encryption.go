@@ -15,9 +15,9 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// encryptionRoutes returns the routes of a type's encryption record. Cairn does not encrypt
-// volumes, so only a type without volumes can get a record. While it has one, checkNotEncrypted
-// rejects it, and its placement filter does the same for Cairn's API.
+// encryptionRoutes returns the routes of a type's encryption record. The record gives the type
+// the extra spec cairn.SpecEncrypted, so only a type without volumes can get or lose one. The nodes
+// encrypt, whatever provider and location it names.
 func encryptionRoutes() []rest.Route {
 	return []rest.Route{
 		{Pattern: "GET /types/{type}/encryption", Admin: true, Handle: showEncryption},
@@ -29,14 +29,16 @@ func encryptionRoutes() []rest.Route {
 	}
 }
 
-// checkNotEncrypted returns an error if the users of a type expect encrypted volumes.
-func checkNotEncrypted(t *pb.ShareType) error {
-	if t.GetAnnotations()[resource.EncryptionKey] != "" {
-		return rest.BadRequest("type %q: has an encryption record, but Cairn does not encrypt volumes; use another type", resource.TypeName(t))
+// checkEncryptionRecord returns an error if a type has a record that is not in effect, as one with
+// asynchronous replication does. Its placement filter does the same for Cairn's API.
+func checkEncryptionRecord(t *pb.ShareType) error {
+	if t.GetAnnotations()[resource.EncryptionKey] != "" && t.GetSpecs()[cairn.SpecEncrypted] != "true" {
+		return rest.BadRequest("type %q: has an encryption record, but does not encrypt volumes; an administrator can set replication_type=sync", resource.TypeName(t))
 	}
 	return nil
 }
 
+// showVolumeEncryption names no key, because hosts would request it from Barbican.
 func showVolumeEncryption(*rest.Request, volumeState) (rest.Response, error) {
 	return rest.OK("encryption_key_id", nil)
 }

@@ -65,7 +65,7 @@ func (image sourceImage) check(size int64) (err error) {
 	case !slices.Contains([]string{"bare", "ovf", "ami", "aki", "ari"}, image.ContainerFormat):
 		err = fmt.Errorf("has the container format %.20q; upload its disk as bare", image.ContainerFormat)
 	case image.Properties["cinder_encryption_key_id"] != "":
-		err = errors.New("is encrypted, and there are no encrypted volumes")
+		err = errors.New("is encrypted with a key in Barbican, which is not supported")
 	default:
 		return nil
 	}

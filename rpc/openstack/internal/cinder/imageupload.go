@@ -81,6 +81,9 @@ func (c *Cloud) uploadVolume(r *rest.Request, v volumeState) (rest.Response, err
 	if err = firstError(body.check(r), v.checkStatus("uploading it", "available"), err); err != nil {
 		return rest.Response{}, err
 	}
+	if v.GetEncryptionKeyId() != "" {
+		return rest.Response{}, rest.BadRequest("volume %s: is encrypted, but neither its image nor the node's temporary copy would be; create a backup instead", v.GetId())
+	}
 	images, err := c.glance(r)
 	if err != nil {
 		return rest.Response{}, err

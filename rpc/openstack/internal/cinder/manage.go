@@ -85,7 +85,7 @@ func manageVolume(r *rest.Request) (rest.Response, error) {
 		Description: body.initialDescription(), Metadata: body.Metadata, Format: string(cairn.FormatBlock), Object: body.Reference.object(),
 	}
 	t, err := resource.FindType(r, cairn.FormatBlock, body.Type)
-	if err = firstError(body.check(), err, checkNotEncrypted(t)); err == nil {
+	if err = firstError(body.check(), err, checkEncryptionRecord(t)); err == nil {
 		request.Type, err = t.GetName(), inspectManagedObject(r, body.Host, request)
 	}
 	if err != nil {

@@ -65,7 +65,7 @@ func visibleTypeSpecs(r *rest.Request, t *pb.ShareType) map[string]string {
 
 // applyVolumeType applies the extra specs that concern the request for a new volume.
 func applyVolumeType(t *pb.ShareType, zone string, request *pb.CreateShareRequest) error {
-	if err := checkNotEncrypted(t); err != nil {
+	if err := checkEncryptionRecord(t); err != nil {
 		return err
 	}
 	if !resource.TypeAllowsZone(t, zone) {

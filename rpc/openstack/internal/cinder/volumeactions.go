@@ -78,7 +78,7 @@ func retypeVolume(r *rest.Request, v volumeState) error {
 		return rest.BadRequest("os-retype: want a new_type, and a migration_policy of never or on-demand")
 	}
 	t, err := resource.FindTypeForCreation(r, cairn.FormatBlock, body.Type)
-	if err = firstError(err, checkNotEncrypted(t), v.checkStatus("changing its type", "available", "in-use")); err != nil {
+	if err = firstError(err, checkEncryptionRecord(t), v.checkStatus("changing its type", "available", "in-use")); err != nil {
 		return err
 	}
 	if t.GetName() == v.GetType() {

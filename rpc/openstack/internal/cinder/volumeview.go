@@ -84,6 +84,7 @@ func newVolumeView(r *rest.Request, v volumeState, t *pb.ShareType) volumeDetail
 		SnapshotID: rest.Nullable(v.GetSourceSnapshot()), SourceVolumeID: rest.Nullable(v.GetSourceShare()), GroupID: rest.Nullable(v.GetGroupId()),
 		Metadata: v.GetMetadata(), Links: r.Links("volumes", v.GetId()), UserID: v.GetCreator(), Bootable: strconv.FormatBool(v.GetBootable()),
 		MigrationStatus: migration, ReplicationStatus: replicationStatus(v.Share, t), ConsumesQuota: !resource.IsUnplaced(v.Share),
+		Encrypted: v.GetEncryptionKeyId() != "",
 	}
 	if _, ok := v.GetAnnotations()[volumeReadOnlyKey]; ok || v.GetReadOnly() {
 		view.Metadata = map[string]string{}

@@ -56,7 +56,7 @@ func isSetting(key string) bool {
 		return slices.Contains([]string{"placement", "cairn", "zfs", "btrfs", "lvm", "dir"}, scope)
 	}
 	return slices.Contains(RateSpecs(), key) ||
-		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecRebalance, cairn.SpecDefaultReplicas, cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion}, key)
+		slices.Contains([]string{"driver", "failover", "max_rpo", "rebuild_after", "reattach", cairn.SpecRebalance, cairn.SpecDefaultReplicas, cairn.SpecBin, cairn.SpecMinCopies, cairn.SpecSectorSize, cairn.SpecMemberPromotion, cairn.SpecEncrypted}, key)
 }
 
 // ParseBoolSpec parses a boolean extra spec, such as "True" or "<is> True".
@@ -183,6 +183,12 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 	if value, ok := ParseBoolSpec(specs["multiattach"]); ok && isVolume {
 		settings["multiattach"] = strconv.FormatBool(value)
 	}
+	if value, ok := ParseBoolSpec(specs[cairn.SpecEncrypted]); ok {
+		settings[cairn.SpecEncrypted] = strconv.FormatBool(value)
+	}
+	if annotations[EncryptionKey] != "" && canEncrypt(specs) {
+		addEncryptionSettings(settings)
+	}
 	addZFSSettings(settings, specs)
 	if annotations[QoSKey] != "" {
 		qos := WithPrefix(annotations, QoSPrefix)
@@ -197,6 +203,24 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 		}
 	}
 	return settings
+}
+
+// canEncrypt reports whether the extra specs of a volume type allow synchronous replication.
+func canEncrypt(specs map[string]string) bool {
+	kind := cairn.ReplicationType(specs[replicationSpec])
+	return kind == cairn.ReplicationSync || kind != cairn.ReplicationDR && !RequiresReplication(specs)
+}
+
+// addEncryptionSettings applies an encryption record. Without replication, the volumes are
+// synchronous with one replica.
+func addEncryptionSettings(settings map[string]string) {
+	settings[cairn.SpecEncrypted] = "true"
+	if settings[replicationSpec] == "" {
+		settings[replicationSpec] = string(cairn.ReplicationSync)
+		for _, key := range []string{cairn.SpecMinCopies, cairn.SpecDefaultReplicas} {
+			settings[key] = cmp.Or(settings[key], "1")
+		}
+	}
 }
 
 // requiredBool returns the value that extra specs require of a boolean capability.
@@ -231,8 +255,8 @@ func addZFSSettings(settings, specs map[string]string) {
 // placementFilter returns the expression that selects the pools that meet a type's requirements, or
 // "" if all do. Users see the expression if no pool does, so a comment says why.
 func placementFilter(format cairn.Format, specs, annotations map[string]string) string {
-	if annotations[EncryptionKey] != "" {
-		return noPool + " // Cairn does not encrypt volumes; use a type without encryption"
+	if annotations[EncryptionKey] != "" && !canEncrypt(specs) {
+		return noPool + " // volumes with asynchronous replication cannot be encrypted; use replication_type=sync"
 	}
 	var conditions []string
 	capabilities := capabilitiesOf(format)

@@ -1075,7 +1075,7 @@ type Limit struct {
 	// For file shares: shares, size, logical-size, max-share-size, snapshots, snapshot-size,
 	// replicas, replica-size, groups, group-snapshots or share-networks. For volumes: volumes,
 	// volume-size, volume-total-size, max-volume-size, volume-snapshots, volume-snapshot-size or
-	// volume-groups. For both: service-addresses. For documents: documents:KIND or
+	// volume-groups. For both: service-addresses, unencrypted. For documents: documents:KIND or
 	// document-size:KIND. Sizes are in bytes.
 	Resource string `protobuf:"bytes,1,opt,name=resource,proto3" json:"resource,omitempty"`
 	// If set, only what this user created counts.

@@ -65,7 +65,9 @@ type Backup struct {
 	// only in a list.
 	SectorSize int64 `protobuf:"varint,18,opt,name=sector_size,json=sectorSize,proto3" json:"sector_size,omitempty"`
 	// The options of an SMB share, as keys of its metadata. A restore uses them. Set only in a list.
-	SmbOptions    map[string]string `protobuf:"bytes,19,rep,name=smb_options,json=smbOptions,proto3" json:"smb_options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	SmbOptions map[string]string `protobuf:"bytes,19,rep,name=smb_options,json=smbOptions,proto3" json:"smb_options,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// True if the share was encrypted. The backup needs only the password of its repository.
+	Encrypted     bool `protobuf:"varint,30,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -231,6 +233,13 @@ func (x *Backup) GetSmbOptions() map[string]string {
 		return x.SmbOptions
 	}
 	return nil
+}
+
+func (x *Backup) GetEncrypted() bool {
+	if x != nil {
+		return x.Encrypted
+	}
+	return false
 }
 
 // VerifyRepositoryRequest names a repository.
@@ -987,9 +996,11 @@ type RestoreBackupRequest struct {
 	Bootable bool `protobuf:"varint,14,opt,name=bootable,proto3" json:"bootable,omitempty"`
 	// Instead of name: ID or name of a detached volume that returns to the backup. Unlike overwrite, it
 	// first takes a snapshot, to which RevertShare can return, and zeroes what lies beyond the backup.
-	InPlace       string `protobuf:"bytes,15,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	InPlace string `protobuf:"bytes,15,opt,name=in_place,json=inPlace,proto3" json:"in_place,omitempty"`
+	// Allow the backup of an encrypted share to be restored into one that is not encrypted.
+	AllowUnencrypted bool `protobuf:"varint,30,opt,name=allow_unencrypted,json=allowUnencrypted,proto3" json:"allow_unencrypted,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *RestoreBackupRequest) Reset() {
@@ -1125,6 +1136,13 @@ func (x *RestoreBackupRequest) GetInPlace() string {
 		return x.InPlace
 	}
 	return ""
+}
+
+func (x *RestoreBackupRequest) GetAllowUnencrypted() bool {
+	if x != nil {
+		return x.AllowUnencrypted
+	}
+	return false
 }
 
 // RestoreBackupResponse holds the new share.
@@ -2000,7 +2018,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xd1\x04\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\xef\x04\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -2027,7 +2045,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\vsector_size\x18\x12 \x01(\x03R\n" +
 	"sectorSize\x12A\n" +
 	"\vsmb_options\x18\x13 \x03(\v2 .cairn.v1.Backup.SmbOptionsEntryR\n" +
-	"smbOptions\x1a=\n" +
+	"smbOptions\x12\x1c\n" +
+	"\tencrypted\x18\x1e \x01(\bR\tencrypted\x1a=\n" +
 	"\x0fSmbOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x01\n" +
@@ -2085,7 +2104,7 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"repository\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\tR\x02id\";\n" +
 	"\x15ResumeRestoreResponse\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd4\x03\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x81\x04\n" +
 	"\x14RestoreBackupRequest\x12\x14\n" +
 	"\x05share\x18\x01 \x01(\tR\x05share\x12\x1e\n" +
 	"\n" +
@@ -2106,7 +2125,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"attributes\x12\x1c\n" +
 	"\toverwrite\x18\r \x01(\tR\toverwrite\x12\x1a\n" +
 	"\bbootable\x18\x0e \x01(\bR\bbootable\x12\x19\n" +
-	"\bin_place\x18\x0f \x01(\tR\ainPlace\"\xbd\x01\n" +
+	"\bin_place\x18\x0f \x01(\tR\ainPlace\x12+\n" +
+	"\x11allow_unencrypted\x18\x1e \x01(\bR\x10allowUnencrypted\"\xbd\x01\n" +
 	"\x15RestoreBackupResponse\x12\x1a\n" +
 	"\bwarnings\x18\x01 \x03(\tR\bwarnings\x12%\n" +
 	"\x05share\x18\x02 \x01(\v2\x0f.cairn.v1.ShareR\x05share\x12\"\n" +

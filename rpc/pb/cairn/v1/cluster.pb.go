@@ -5836,7 +5836,11 @@ type Orphan struct {
 	// newest snapshot.
 	Standby bool `protobuf:"varint,7,opt,name=standby,proto3" json:"standby,omitempty"`
 	// The age of the data; unset if it is unknown.
-	History       *ReplicaHistory `protobuf:"bytes,8,opt,name=history,proto3" json:"history,omitempty"`
+	History *ReplicaHistory `protobuf:"bytes,8,opt,name=history,proto3" json:"history,omitempty"`
+	// ID of the key that encrypts the data, or empty.
+	EncryptionKeyId string `protobuf:"bytes,9,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
+	// True if the cluster lacks that key, and so cannot read the orphan.
+	KeyMissing    bool `protobuf:"varint,10,opt,name=key_missing,json=keyMissing,proto3" json:"key_missing,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5925,6 +5929,20 @@ func (x *Orphan) GetHistory() *ReplicaHistory {
 		return x.History
 	}
 	return nil
+}
+
+func (x *Orphan) GetEncryptionKeyId() string {
+	if x != nil {
+		return x.EncryptionKeyId
+	}
+	return ""
+}
+
+func (x *Orphan) GetKeyMissing() bool {
+	if x != nil {
+		return x.KeyMissing
+	}
+	return false
 }
 
 // ReplicaHistory is what a replica's disk records about the age of its data. The numbers are
@@ -6583,7 +6601,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\aproject\x18\x05 \x01(\tR\aproject\x12\x14\n" +
 	"\x05unfit\x18\x06 \x01(\tR\x05unfit\x12\x12\n" +
 	"\x04pool\x18\a \x01(\tR\x04pool\x12(\n" +
-	"\x06orphan\x18\b \x01(\v2\x10.cairn.v1.OrphanR\x06orphan\"\xa0\x02\n" +
+	"\x06orphan\x18\b \x01(\v2\x10.cairn.v1.OrphanR\x06orphan\"\xed\x02\n" +
 	"\x06Orphan\x12\x1d\n" +
 	"\n" +
 	"created_at\x18\x01 \x01(\tR\tcreatedAt\x12,\n" +
@@ -6593,7 +6611,11 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\acopy_of\x18\x05 \x01(\tR\x06copyOf\x12!\n" +
 	"\fformer_share\x18\x06 \x01(\tR\vformerShare\x12\x18\n" +
 	"\astandby\x18\a \x01(\bR\astandby\x122\n" +
-	"\ahistory\x18\b \x01(\v2\x18.cairn.v1.ReplicaHistoryR\ahistory\"\xa5\x01\n" +
+	"\ahistory\x18\b \x01(\v2\x18.cairn.v1.ReplicaHistoryR\ahistory\x12*\n" +
+	"\x11encryption_key_id\x18\t \x01(\tR\x0fencryptionKeyId\x12\x1f\n" +
+	"\vkey_missing\x18\n" +
+	" \x01(\bR\n" +
+	"keyMissing\"\xa5\x01\n" +
 	"\x0eReplicaHistory\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
 	"\asettled\x18\x02 \x01(\x04R\asettled\x12\x18\n" +

@@ -147,8 +147,11 @@ type Share struct {
 	Durability string `protobuf:"bytes,70,opt,name=durability,proto3" json:"durability,omitempty"`
 	// As in UpdateShareRequest; absent if the default applies.
 	WarnAtPercent *int32 `protobuf:"varint,71,opt,name=warn_at_percent,json=warnAtPercent,proto3,oneof" json:"warn_at_percent,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// ID of the key that encrypts the data; empty if the cluster does not encrypt it. Clones have the
+	// key of their source.
+	EncryptionKeyId string `protobuf:"bytes,80,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
@@ -578,6 +581,13 @@ func (x *Share) GetWarnAtPercent() int32 {
 		return *x.WarnAtPercent
 	}
 	return 0
+}
+
+func (x *Share) GetEncryptionKeyId() string {
+	if x != nil {
+		return x.EncryptionKeyId
+	}
+	return ""
 }
 
 // Scrub describes the comparisons of a synchronous volume's replicas.
@@ -4694,7 +4704,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\xc4\x11\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\xf0\x11\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4764,7 +4774,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
 	"durability\x18F \x01(\tR\n" +
 	"durability\x12+\n" +
-	"\x0fwarn_at_percent\x18G \x01(\x05H\x01R\rwarnAtPercent\x88\x01\x01\x1a;\n" +
+	"\x0fwarn_at_percent\x18G \x01(\x05H\x01R\rwarnAtPercent\x88\x01\x01\x12*\n" +
+	"\x11encryption_key_id\x18P \x01(\tR\x0fencryptionKeyId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

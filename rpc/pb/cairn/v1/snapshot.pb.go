@@ -67,9 +67,11 @@ type Snapshot struct {
 	// ID of the group snapshot that this snapshot belongs to, or empty.
 	GroupSnapshotId string `protobuf:"bytes,20,opt,name=group_snapshot_id,json=groupSnapshotId,proto3" json:"group_snapshot_id,omitempty"`
 	// The name that an adopted snapshot had in its pool; empty if Cairn took the snapshot.
-	Origin        string `protobuf:"bytes,21,opt,name=origin,proto3" json:"origin,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Origin string `protobuf:"bytes,21,opt,name=origin,proto3" json:"origin,omitempty"`
+	// As in Share. It is empty if the snapshot was taken before its share was encrypted.
+	EncryptionKeyId string `protobuf:"bytes,30,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *Snapshot) Reset() {
@@ -245,6 +247,13 @@ func (x *Snapshot) GetGroupSnapshotId() string {
 func (x *Snapshot) GetOrigin() string {
 	if x != nil {
 		return x.Origin
+	}
+	return ""
+}
+
+func (x *Snapshot) GetEncryptionKeyId() string {
+	if x != nil {
+		return x.EncryptionKeyId
 	}
 	return ""
 }
@@ -2065,7 +2074,7 @@ var File_cairn_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xe8\x06\n" +
+	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x94\a\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x1d\n" +
@@ -2090,7 +2099,8 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\acreator\x18\x12 \x01(\tR\acreator\x12\x1a\n" +
 	"\bprotocol\x18\x13 \x01(\tR\bprotocol\x12*\n" +
 	"\x11group_snapshot_id\x18\x14 \x01(\tR\x0fgroupSnapshotId\x12\x16\n" +
-	"\x06origin\x18\x15 \x01(\tR\x06origin\x1a;\n" +
+	"\x06origin\x18\x15 \x01(\tR\x06origin\x12*\n" +
+	"\x11encryption_key_id\x18\x1e \x01(\tR\x0fencryptionKeyId\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
