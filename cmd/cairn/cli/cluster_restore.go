@@ -59,14 +59,20 @@ The cluster changes nothing in its repositories until you run cairn cluster conf
 	o.addMachineFlags(cmd)
 	set := cmd.Flags()
 	set.StringVar(&o.node, "node", "", "the `NODE` of the backup that this machine becomes (default: name in the configuration, or the host name)")
+	o.addStateFlags(cmd)
+	set.BoolVar(&o.yes, "yes", false, "do not ask for confirmation")
+	set.BoolVar(&o.dryRun, "dry-run", false, "show what would be restored, and change nothing")
+	return cmd
+}
+
+// addStateFlags adds the flags that open a saved state.
+func (o *restoreOptions) addStateFlags(cmd *cobra.Command) {
+	set := cmd.Flags()
 	set.StringVar(&o.passphraseFile, "passphrase-file", "", "`FILE` with the passphrase (default: ask for it)")
 	set.StringVar(&o.passwordFile, "password-file", "", "`FILE` with the repository's password (default: ask for it)")
 	set.StringVar(&o.accessKeyID, "access-key-id", "", "`ID` of the access key for S3")
 	set.StringVar(&o.secretKeyFile, "secret-key-file", "", "`FILE` with the secret of the access key (default: ask for it)")
 	set.StringVar(&o.stateID, "state", "", "`ID` of the state in the repository (default: the newest)")
-	set.BoolVar(&o.yes, "yes", false, "do not ask for confirmation")
-	set.BoolVar(&o.dryRun, "dry-run", false, "show what would be restored, and change nothing")
-	return cmd
 }
 
 func (a *App) restoreCluster(ctx context.Context, o *restoreOptions, source string) error {

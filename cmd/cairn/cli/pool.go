@@ -66,7 +66,7 @@ func formatPoolState(p *pb.Pool) string {
 var poolArg = arg{"NODE/POOL", completePools}
 
 func (a *App) newPoolCmd() *cobra.Command {
-	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolAddCmd(), a.newPoolRetireCmd(), a.newPoolRemoveCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolReplayCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
+	return a.newParentCommand("pool", "Storage for shares and volumes", a.newPoolListCmd(), a.newPoolShowCmd(), a.newPoolAddCmd(), a.newPoolRetireCmd(), a.newPoolRemoveCmd(), a.newPoolFreezeCmd(), a.newPoolThawCmd(), a.newPoolReplaceCmd(), a.newPoolReplayCmd(), a.newPoolDecryptCmd(), a.newPoolObjectsCmd(), a.newPoolDeleteObjectCmd())
 }
 
 // splitPoolName splits "NODE/POOL" into its two parts.

@@ -31,6 +31,11 @@ A replica that is not CONSISTENT was catching up, or has lost a part of its log 
 		} else if len(failures) == 0 {
 			a.notef("the pools of this node have no synchronous replicas")
 		}
+		for _, r := range replicas {
+			if r.Key != "" {
+				a.notef("%s is encrypted; to read it, run: cairn pool decrypt %s FILE --config CONFIG", r.Name, shellQuote(r.Path))
+			}
+		}
 		for _, failure := range failures {
 			if err != nil { // The caller prints the last one.
 				_, _ = fmt.Fprintln(a.Stderr, formatError(err))

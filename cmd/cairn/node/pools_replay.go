@@ -27,31 +27,51 @@ type ReplayedReplica struct {
 	Flush   uint64 // orders the last flushes within the term of History
 	History cairn.ReplicaHistory
 	Loss    *mirror.ReplayLoss // nil unless a forced replay has lost writes
+	Key     cairn.VolumeKeyID  // empty unless the file or device has ciphertext
 }
 
 // ReplayLogs applies the write logs in the pools of a stopped node. It continues after a pool or
 // replica has failed, and returns those errors too. forced has the IDs of the replicas that may lose
 // their damaged records.
 func ReplayLogs(ctx context.Context, config Config, open map[string]OpenPool, forced []string) (done []ReplayedReplica, failures []error) {
+	failures = visitOfflinePools(ctx, config, open, func(pool volume.Pool, c PoolConfig) []error {
+		objects, errs := listSynchronousReplicas(ctx, pool, c.Path)
+		for _, object := range objects {
+			r, err := replayReplica(ctx, pool, object, slices.Contains(forced, string(object.ID)))
+			if err != nil {
+				errs = append(errs, fmt.Errorf("replica %s: %w", object.ID, err))
+			}
+			if err == nil || r.Loss != nil { // No later replay could list the loss.
+				done = append(done, r)
+			}
+		}
+		return errs
+	})
+	return done, failures
+}
+
+// visitOfflinePools calls visit with each pool of a stopped node that can have synchronous replicas.
+// It continues after errors, and returns them all.
+func visitOfflinePools(ctx context.Context, config Config, open map[string]OpenPool, visit func(volume.Pool, PoolConfig) []error) (failures []error) {
 	// ZFS and LVM pools have no lock. The address reveals a server, and keeps one from starting.
 	// Other errors are harmless, because the disks may be in another machine by now.
 	if listener, err := listen("listen", config.Listen); err == nil {
 		defer listener.Close()
 	} else if errors.Is(err, cairn.ErrInUse) {
-		return nil, []error{fmt.Errorf("a server listens on %s: %w", config.Listen, cairn.ErrInUse)}
+		return []error{fmt.Errorf("a server listens on %s: %w", config.Listen, cairn.ErrInUse)}
 	}
 	config, err := config.WithAddedPools()
 	if err != nil {
 		failures = append(failures, err)
 	}
 	for _, c := range config.Pools {
-		pool, err := openOffline(ctx, config.DataDir, c, open[c.Driver])
+		anyPool, err := openOffline(ctx, config.DataDir, c, open[c.Driver])
 		errs := []error{err}
 		if err == nil {
-			var replayed []ReplayedReplica
-			replayed, errs = replayPool(ctx, pool, c.Path, forced)
-			done = append(done, replayed...)
-			if closer, ok := pool.(io.Closer); ok {
+			if pool, canMirror := anyPool.(volume.Pool); canMirror {
+				errs = visit(pool, c)
+			}
+			if closer, ok := anyPool.(io.Closer); ok {
 				errs = append(errs, closer.Close())
 			}
 		}
@@ -61,7 +81,7 @@ func ReplayLogs(ctx context.Context, config Config, open map[string]OpenPool, fo
 			}
 		}
 	}
-	return done, failures
+	return failures
 }
 
 // openOffline opens an existing pool. Without the node's identity, it trusts the ownership tag.
@@ -77,11 +97,8 @@ func openOffline(ctx context.Context, dataDir string, c PoolConfig, open OpenPoo
 	return pool, err
 }
 
-func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced []string) (done []ReplayedReplica, failures []error) {
-	pool, canMirror := anyPool.(volume.Pool)
-	if !canMirror {
-		return nil, nil
-	}
+// listSynchronousReplicas returns the complete replicas that have side objects, sorted by ID.
+func listSynchronousReplicas(ctx context.Context, pool drivers.Pool, path string) (replicas []drivers.Object, failures []error) {
 	objects, err := listObjects(ctx, pool, path)
 	if err != nil {
 		return nil, []error{err}
@@ -94,40 +111,39 @@ func replayPool(ctx context.Context, anyPool drivers.Pool, path string, forced [
 	}
 	slices.Sort(owners)
 	for _, id := range slices.Compact(owners) {
-		object, err := pool.Stat(ctx, id)
-		if errors.Is(err, cairn.ErrNotFound) || err == nil && !object.Ready {
-			continue // The replica was being created or deleted.
-		}
-		r := ReplayedReplica{Name: replica.ParseLabel(object.Label).Name, Path: object.Root}
-		if err == nil {
-			err = checkNotOpen(object.Root)
-		}
-		var result mirror.Replayed
-		if err == nil {
-			result, err = volume.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true})
-		}
-		isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
-		if isDamaged && slices.Contains(forced, string(id)) {
-			result, err = volume.ReplayLog(ctx, pool, id, mirror.ReplayOptions{KeepLog: true, Force: true})
-		}
-		if err == nil {
-			r.History, _, err = volume.ReadHistory(ctx, pool, object)
-			r.History.IsPartial = r.History.IsPartial || isDamaged
-		}
-		if r.Written = result.Written; result.FlushTerm == r.History.Term {
-			r.Flush = result.Flush
-		}
-		if result.Loss.HasUnknown || len(result.Loss.Blocks) > 0 {
-			r.Loss = &result.Loss
-		}
-		if err != nil {
+		switch object, err := pool.Stat(ctx, id); {
+		case errors.Is(err, cairn.ErrNotFound), err == nil && !object.Ready: // It was being created or deleted.
+		case err != nil:
 			failures = append(failures, fmt.Errorf("replica %s: %w", id, err))
-		}
-		if err == nil || r.Loss != nil { // No later replay could list the loss.
-			done = append(done, r)
+		default:
+			replicas = append(replicas, object)
 		}
 	}
-	return done, failures
+	return replicas, failures
+}
+
+// replayReplica may return a loss together with an error.
+func replayReplica(ctx context.Context, pool volume.Pool, object drivers.Object, isForced bool) (ReplayedReplica, error) {
+	r := ReplayedReplica{Name: replica.ParseLabel(object.Label).Name, Path: object.Root, Key: replica.RecordedKey(object)}
+	if err := checkNotOpen(object.Root); err != nil {
+		return r, err
+	}
+	result, err := volume.ReplayLog(ctx, pool, object.ID, mirror.ReplayOptions{KeepLog: true})
+	isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
+	if isDamaged && isForced {
+		result, err = volume.ReplayLog(ctx, pool, object.ID, mirror.ReplayOptions{KeepLog: true, Force: true})
+	}
+	if err == nil {
+		r.History, _, err = volume.ReadHistory(ctx, pool, object)
+		r.History.IsPartial = r.History.IsPartial || isDamaged
+	}
+	if r.Written = result.Written; result.FlushTerm == r.History.Term {
+		r.Flush = result.Flush
+	}
+	if result.Loss.HasUnknown || len(result.Loss.Blocks) > 0 {
+		r.Loss = &result.Loss
+	}
+	return r, err
 }
 
 // listObjects reads a pool's directory if it has one, because one damaged object fails List there.
