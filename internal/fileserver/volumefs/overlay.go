@@ -2,6 +2,7 @@ package volumefs
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
@@ -10,13 +11,16 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
+	"github.com/cairn-storage/cairn/internal/block/crypt"
 )
 
 // overlay makes a snapshot writable, so that XFS can replay its log. The changed blocks go to a
-// temporary file. Requests must be aligned to blockSize.
+// temporary file. Its key exists only in memory, because the share may be encrypted. Requests must
+// be aligned to blockSize.
 type overlay struct {
 	block.Snapshot
-	file *os.File
+	file   *os.File
+	cipher *crypt.Cipher
 
 	mu      sync.RWMutex
 	changed map[int64]int64 // from a block's offset in the snapshot to its offset in file
@@ -24,11 +28,17 @@ type overlay struct {
 
 // newOverlay takes ownership of the snapshot.
 func newOverlay(snapshot block.Snapshot, dir string) (*overlay, error) {
+	key := make([]byte, crypt.KeySize)
+	rand.Read(key)
+	cipher, err := crypt.NewCipher(key)
+	if err != nil {
+		return nil, errors.Join(err, snapshot.Close())
+	}
 	file, err := os.CreateTemp(dir, "overlay-")
 	if err != nil {
 		return nil, errors.Join(err, snapshot.Close())
 	}
-	o := &overlay{Snapshot: snapshot, file: file, changed: make(map[int64]int64)}
+	o := &overlay{Snapshot: snapshot, file: file, cipher: cipher, changed: make(map[int64]int64)}
 	if err := os.Remove(file.Name()); err != nil {
 		return nil, errors.Join(err, o.Close())
 	}
@@ -46,6 +56,7 @@ func (o *overlay) Read(ctx context.Context, p []byte, offset int64) error {
 			if _, err := o.file.ReadAt(p[i:i+blockSize], at); err != nil {
 				return err
 			}
+			o.cipher.Decrypt(p[i:i+blockSize], at)
 		}
 	}
 	return nil
@@ -54,12 +65,14 @@ func (o *overlay) Read(ctx context.Context, p []byte, offset int64) error {
 func (o *overlay) Write(_ context.Context, p []byte, offset int64) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
+	encrypted := make([]byte, blockSize)
 	for i := 0; i < len(p); i += blockSize {
 		at, isChanged := o.changed[offset+int64(i)]
 		if !isChanged {
 			at = int64(len(o.changed)) * blockSize
 		}
-		if _, err := o.file.WriteAt(p[i:i+blockSize], at); err != nil {
+		o.cipher.Encrypt(encrypted, p[i:i+blockSize], at)
+		if _, err := o.file.WriteAt(encrypted, at); err != nil {
 			return err
 		}
 		o.changed[offset+int64(i)] = at
