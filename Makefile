@@ -97,9 +97,9 @@ test-root: ## test with real daemons, LVM and packet filters (root)
 	$(GOTEST) -timeout 10m ./drivers/samba
 	CAIRN_TEST_ROOT=1 $(GOTEST) -count=1 -timeout 10m -run '^TestRoot' ./drivers/fence
 
-race: ## run the unit tests under the race detector, with CHECKS cases of each property
+race: bin/.race/overlay.json ## run the unit tests under the race detector, with CHECKS cases of each property
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
-	  $(GOTEST) -race -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
+	  $(GOTEST) -race -overlay $< -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
 lint: lint-scripts lint-console lint-api lint-go ## run all linters
 
@@ -175,8 +175,8 @@ bin/cairn-failpoints: FORCE
 # With these flags, a seed also chooses the order of goroutines.
 REPLAY = -tags replay -overlay bin/.replay/overlay.json
 
-bin/.replay/overlay.json: FORCE
-	$(GO) run ./internal/testkit/replay/overlay "$$($(GO) env GOROOT)" $(@D)
+bin/.replay/overlay.json bin/.race/overlay.json: bin/.%/overlay.json: FORCE
+	$(GO) run ./internal/testkit/replay/overlay $* "$$($(GO) env GOROOT)" $(@D)
 
 histories: bin/.replay/overlay.json ## simulate HISTORIES of each kind on a mirrored volume, from SEED; each repeats exactly
 	CAIRN_MIRROR_HISTORIES=$(or $(HISTORIES),1000) $(GOTEST) $(REPLAY) -count=1 -timeout $$((600 + $(or $(HISTORIES),1000)))s \

@@ -1,7 +1,8 @@
-// Overlay writes DIR/overlay.json for `go test -tags replay -overlay`. It changes copies of a few
-// files of Go's runtime, so that a seed chooses the schedule of a synctest bubble.
+// Overlay writes DIR/overlay.json for `go test -overlay`. It changes copies of a few files of Go's
+// runtime. With "replay", a seed chooses the schedule of a synctest bubble. With "race", the timers
+// of a bubble do not crash the race detector.
 //
-//	overlay GOROOT DIR
+//	overlay replay|race GOROOT DIR
 package main
 
 import (
@@ -24,10 +25,22 @@ var scheduler string
 var contextOrder string
 
 // An edit replaces a text that must occur exactly once. In the new text, @ stands for the old one.
+// Without an old text, it creates the file.
 type edit struct{ file, old, new string }
 
-func listEdits() []edit {
+// raceEdits give each processor its own context for timers that fire outside the bubble's heap.
+// Several goroutines can run such timers in parallel, and the race detector does not lock a context.
+func raceEdits() []edit {
 	return []edit{
+		{"runtime/time.go", "if bubble == nil {\n\t\t\ttsLocal =", "if bubble == nil || t.ts == nil {\n\t\t\ttsLocal ="},
+		{"runtime/time.go", "if bubble == nil {\n\t\t\tgp.racectx =", "if bubble == nil || ts == nil {\n\t\t\tgp.racectx ="},
+	}
+}
+
+func replayEdits() []edit {
+	return []edit{
+		{"runtime/replay.go", "", scheduler},
+		{"context/children.go", "", contextOrder},
 		{"runtime/synctest.go", "\tgp.bubble = bubble\n\tdefer func() {\n\t\tgp.bubble = nil\n\t}()", "@; replayStart(gp)"},
 		{"runtime/proc.go", "func runqput(pp *p, gp *g, next bool) {", "@ if replayEnqueue(gp) { return }"},
 		{"runtime/proc.go", "now, pollUntil, _ := pp.timers.check(0, nil)", "@; replayDispatch(pp)"},
@@ -55,13 +68,14 @@ func listEdits() []edit {
 }
 
 func main() {
-	if len(os.Args) != 3 {
-		fmt.Fprintln(os.Stderr, "usage: overlay GOROOT DIR")
+	edits := map[string][]edit{"replay": replayEdits(), "race": raceEdits()}
+	if len(os.Args) != 4 || edits[os.Args[1]] == nil {
+		fmt.Fprintln(os.Stderr, "usage: overlay replay|race GOROOT DIR")
 		os.Exit(2)
 	}
-	files, err := editRuntime(os.Args[1])
+	files, err := editRuntime(os.Args[2], edits[os.Args[1]])
 	if err == nil {
-		err = writeOverlay(os.Args[2], files)
+		err = writeOverlay(os.Args[3], files)
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "overlay:", err)
@@ -70,7 +84,7 @@ func main() {
 }
 
 // editRuntime returns the new contents of files, by their paths.
-func editRuntime(goroot string) (map[string]string, error) {
+func editRuntime(goroot string, edits []edit) (map[string]string, error) {
 	const advice = "use an unmodified " + supportedGo + ", or port internal/testkit/replay/overlay"
 	text, err := os.ReadFile(filepath.Join(goroot, "VERSION"))
 	if err != nil {
@@ -79,12 +93,13 @@ func editRuntime(goroot string) (map[string]string, error) {
 	if found, _, _ := strings.Cut(string(text), "\n"); version.Lang(found) != supportedGo {
 		return nil, fmt.Errorf("%s: has an unknown scheduler; %s", found, advice)
 	}
-	files := map[string]string{
-		filepath.Join(goroot, "src/runtime/replay.go"):   scheduler,
-		filepath.Join(goroot, "src/context/children.go"): contextOrder,
-	}
-	for _, e := range listEdits() {
+	files := make(map[string]string)
+	for _, e := range edits {
 		path := filepath.Join(goroot, "src", e.file)
+		if e.old == "" {
+			files[path] = e.new
+			continue
+		}
 		if files[path] == "" {
 			if text, err = os.ReadFile(path); err != nil {
 				return nil, err

@@ -8,7 +8,7 @@ import (
 )
 
 func TestOtherGoIsRejected(t *testing.T) {
-	first := listEdits()[0]
+	first := raceEdits()[0]
 	for name, c := range map[string]struct{ version, source, want string }{
 		"later release":  {"go1.99.0", first.old, "go1.99.0: has an unknown scheduler"},
 		"changed text":   {supportedGo + ".1", "", "0 times instead of once"},
@@ -19,7 +19,7 @@ func TestOtherGoIsRejected(t *testing.T) {
 			if err := os.CopyFS(goroot, fstest.MapFS{"VERSION": {Data: []byte(c.version)}, "src/" + first.file: {Data: []byte(c.source)}}); err != nil {
 				t.Fatal(err)
 			}
-			if _, err := editRuntime(goroot); err == nil || !strings.Contains(err.Error(), c.want) {
+			if _, err := editRuntime(goroot, raceEdits()); err == nil || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("editRuntime() = %v, want %q", err, c.want)
 			}
 		})
