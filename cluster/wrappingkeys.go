@@ -81,6 +81,7 @@ func (n *Node) RotateWrappingKey(ctx context.Context, meta fsm.Meta) error {
 		return err
 	}
 	if err = n.rewrapVolumeKeys(ctx); err == nil {
+		// failpoint: rotation-rewrapped
 		err = n.sendWrappingKeys(ctx, n.keyHolders(), &peerv1.StoreWrappingKeysRequest{MinIndex: n.View().Index()})
 	}
 	if err != nil {
@@ -103,7 +104,7 @@ func (n *Node) replaceWrappingKey(ctx context.Context, meta fsm.Meta, previous s
 	if err := n.sendWrappingKeys(ctx, nodes, &peerv1.StoreWrappingKeysRequest{Keys: keyringToPB(identity.Keyring{next})}); err != nil {
 		return fmt.Errorf("wrapping key: is unchanged: %w", err)
 	}
-	// failpoint: wrapping-key-stored
+	// failpoint: rotation-distributed
 	return n.joinErrorAndRejection(n.Apply(ctx, meta, command))
 }
 
@@ -136,7 +137,7 @@ func (n *Node) rewrapVolumeKeys(ctx context.Context) (unreadable error) {
 		}
 	}
 	for batch := range slices.Chunk(keys, rewrapBatch) {
-		// failpoint: rewrapping
+		// failpoint: rotation-rewrapping
 		if _, err := n.applyLocally(ctx, &fsm.RewrapVolumeKeys{Keys: batch}); err != nil {
 			return err
 		}

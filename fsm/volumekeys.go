@@ -38,6 +38,11 @@ func (v *View) VolumeKey(id cairn.VolumeKeyID) *cairn.VolumeKey {
 // HasVolumeKeys reports whether anything in the cluster is encrypted.
 func (v *View) HasVolumeKeys() bool { return firstRow(scanRows(v.volumeKeys, "")) != nil }
 
+// HasUnsavedKeys reports whether a volume was encrypted after the state was last saved in a repository.
+func (v *View) HasUnsavedKeys() bool {
+	return v.HasVolumeKeys() && v.Cluster().KeyAddedAt >= v.StateBackups().SavedAt
+}
+
 // VolumeKeysWrappedBy yields the volume keys that need a wrapping key.
 func (v *View) VolumeKeysWrappedBy(id string) iter.Seq[*cairn.VolumeKey] {
 	return scanIndex(v.volumeKeys, volumeKeysByWrapping, ownerKey(id))

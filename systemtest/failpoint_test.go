@@ -54,7 +54,7 @@ func TestFailpoints(t *testing.T) {
 	seed := testseed.Get(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var all []killRecord
-	missing := slices.DeleteFunc(slices.Clone(p.all), needsRoot)
+	missing := slices.DeleteFunc(slices.Clone(p.all), func(name string) bool { return needsRoot(name) || isRotationStep(name) })
 	for _, kind := range []struct {
 		name  string
 		begin func(t *testing.T) scenario

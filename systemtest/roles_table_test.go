@@ -268,6 +268,7 @@ func commandCases() []commandCase {
 		{role: clusterReader, line: "cluster network show"},
 		{role: administrator, line: "cluster network remove --dry-run"},
 		{role: projectReader, line: "cluster ca show"},
+		{role: administrator, line: "cluster rotate-key --dry-run"},
 		{role: administrator, line: "cluster ca replace --dry-run"},
 		{role: administrator, line: "cluster ca finish --yes", code: exitPrecondition},
 		{role: clusterReader, line: "node list"},

@@ -133,6 +133,7 @@ func (i *Identity) updateKeyring(change func(Keyring) Keyring) error {
 	if err := ring.store(identityDir(i.dataDir)); err != nil {
 		return err
 	}
+	// failpoint: rotation-stored
 	i.keyring.Store(&ring)
 	return nil
 }

@@ -18,7 +18,7 @@ func (n *Node) APIConfig() server.Config {
 		Self: n.self, State: n.Member, Leadership: n.Member, Membership: membership{n.Member, n}, Authority: n.Member,
 		Explain: n.status.StatusFunc(n.Member, n.self), Replication: &peer.Standbys{Client: n.client, Failover: n.Leader},
 		MirrorStates: n.client.MirrorStates, ConfirmSurvivors: n.Shares.ConfirmSurvivors, CanVerify: n.Shares.CanVerify,
-		Proof: server.Proof{PasswordKey: id.Secret, AttachmentKey: id.ClusterKey}, NewVolumeKey: n.Member.NewVolumeKey,
+		Proof: server.Proof{PasswordKey: id.Secret, AttachmentKey: id.ClusterKey}, NewVolumeKey: n.Member.NewVolumeKey, RotateKey: n.Member.RotateWrappingKey,
 	}
 }
 

@@ -64,7 +64,7 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 	} else if who.boundProject() != "" {
 		response.Scope = "project/" + allProjects
 	} else {
-		response.StateBackups = stateBackupsPB(v.StateBackups())
+		response.StateBackups = stateBackupsPB(v)
 	}
 	if isClusterWide && hasQuorum {
 		response.Notes = twoVoterNotes(v, status)
@@ -235,6 +235,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "an operator can try again or choose another backup; if there is none, delete it: cairn backup resume --help"
 	case cairn.ReasonUnconfirmed:
 		return "revoke them again; unless this is a rehearsal, confirm the restore: cairn cluster confirm-restore --help"
+	case cairn.LoopKeys.Reason():
+		return "start the other storage nodes, and check the free space of this node's data directory; the node keeps trying: cairn node list"
 	case cairn.LoopStateBackup.Reason():
 		return "an administrator must repair the repository or the node's access to it; the leader keeps trying: cairn repository list"
 	case cairn.ReasonConverting:

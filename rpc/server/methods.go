@@ -249,6 +249,7 @@ var methods = map[string]methodPolicy{
 	pb.ClusterService_StartRebalance_FullMethodName:     {cairn.UserOperator, scopeCluster, leaderChange},
 	pb.ClusterService_PlanRebalance_FullMethodName:      {cairn.UserReader, scopeCluster, leaderRead},
 	pb.ClusterService_GetAuthority_FullMethodName:       {cairn.UserReader, scopeProject, localRead},
+	pb.ClusterService_RotateKey_FullMethodName:          {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.ClusterService_ReplaceAuthority_FullMethodName:   {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.ClusterService_FinishAuthority_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
 

@@ -177,6 +177,8 @@ type Config struct {
 	Proof
 	// NewVolumeKey generates and wraps a key. If it is nil, nothing can be encrypted.
 	NewVolumeKey func(context.Context) (cairn.VolumeKey, error)
+	// RotateKey replaces the wrapping key. May be nil.
+	RotateKey func(context.Context, fsm.Meta) error
 	// Neutron completes the subnets that name a Neutron network. May be nil.
 	Neutron Neutron
 	// Settings connects the cluster's settings to the nodes. If it is nil, they cannot be changed.

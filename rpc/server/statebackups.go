@@ -77,6 +77,7 @@ func (s *backupService) ResumeRestore(ctx context.Context, req *pb.ResumeRestore
 	return &pb.ResumeRestoreResponse{Task: out.taskPB()}, nil
 }
 
-func stateBackupsPB(b cairn.StateBackups) *pb.StateBackups {
-	return &pb.StateBackups{Repository: b.Plan.Repository, When: b.Plan.When, Keep: b.Plan.Keep, SavedAt: formatTimestamp(b.SavedAt)}
+func stateBackupsPB(v *fsm.View) *pb.StateBackups {
+	b := v.StateBackups()
+	return &pb.StateBackups{Repository: b.Plan.Repository, When: b.Plan.When, Keep: b.Plan.Keep, SavedAt: formatTimestamp(b.SavedAt), LacksKeys: v.HasUnsavedKeys()}
 }

@@ -80,6 +80,8 @@ func (r *runner) waitForStateBackup(ctx context.Context) error {
 func writeStateBackups(out *bytes.Buffer, f formatter, b *pb.StateBackups) {
 	switch {
 	case b == nil:
+	case b.GetRepository() == "" && b.GetLacksKeys():
+		fmt.Fprintln(out, "\nnote: the cluster's state is not saved in a repository; if the nodes' data directories are lost, no encrypted pool can be read: cairn cluster backup-schedule --help")
 	case b.GetRepository() == "":
 		fmt.Fprintln(out, "\nnote: the cluster's state is not saved in a repository; to survive the loss of all machines: cairn cluster backup-schedule --help")
 	case b.GetSavedAt() == "":

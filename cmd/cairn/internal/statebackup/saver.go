@@ -30,6 +30,8 @@ const (
 	expiryInterval = 24 * time.Hour
 	// damagedLifetime leaves time to return lost files. Meanwhile a damaged state blocks each prune.
 	damagedLifetime = 7 * 24 * time.Hour
+	// keyDelay is how long a new volume's key may stay unsaved. Many new volumes then cost one state.
+	keyDelay = 15 * time.Minute
 	// minStates leaves a choice if the newest state is damaged.
 	minStates = 2
 	// workFactor is low, because the passphrase has 160 random bits. The default needs 256 MiB.
@@ -97,6 +99,9 @@ func (s *Saver) saveIfDue(ctx context.Context, state cairn.StateBackups) bool {
 		return false
 	}
 	due := when.NextDue(state.SavedAt, time.Now())
+	if early := time.Unix(0, state.SavedAt).Add(keyDelay); hasUnsavedKeys(s.Cluster.View()) && (due.IsZero() || early.Before(due)) {
+		due = early
+	}
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	if due.IsZero() || due.After(time.Now()) {
@@ -112,6 +117,11 @@ func (s *Saver) saveIfDue(ctx context.Context, state cairn.StateBackups) bool {
 		s.Report(err)
 	}
 	return err == nil
+}
+
+// hasUnsavedKeys ignores a key from the future, which no backup would seem to include.
+func hasUnsavedKeys(view *fsm.View) bool {
+	return view.HasUnsavedKeys() && view.Cluster().KeyAddedAt <= time.Now().UnixNano()
 }
 
 // isStillStored looks for the last saved state after each verification of its repository. After an error

@@ -299,7 +299,9 @@ type StateBackups struct {
 	// The backups to retain, such as 24x1h,14x1d.
 	Keep string `protobuf:"bytes,3,opt,name=keep,proto3" json:"keep,omitempty"`
 	// Time of the last backup (RFC 3339). It is empty if there was none since the schedule was set.
-	SavedAt       string `protobuf:"bytes,4,opt,name=saved_at,json=savedAt,proto3" json:"saved_at,omitempty"`
+	SavedAt string `protobuf:"bytes,4,opt,name=saved_at,json=savedAt,proto3" json:"saved_at,omitempty"`
+	// True if a volume was encrypted after the last backup, so that only the nodes have its key.
+	LacksKeys     bool `protobuf:"varint,5,opt,name=lacks_keys,json=lacksKeys,proto3" json:"lacks_keys,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -360,6 +362,13 @@ func (x *StateBackups) GetSavedAt() string {
 		return x.SavedAt
 	}
 	return ""
+}
+
+func (x *StateBackups) GetLacksKeys() bool {
+	if x != nil {
+		return x.LacksKeys
+	}
+	return false
 }
 
 // PlanStateBackupsRequest has the schedule.
@@ -2891,6 +2900,98 @@ func (x *Authority) GetExpiresAt() string {
 	return ""
 }
 
+// RotateKeyRequest has no parameters.
+type RotateKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation      *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateKeyRequest) Reset() {
+	*x = RotateKeyRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateKeyRequest) ProtoMessage() {}
+
+func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
+func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+}
+
+func (x *RotateKeyRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+// RotateKeyResponse names the new key.
+type RotateKeyResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// ID of the wrapping key, which is not secret. It is empty in a dry run.
+	KeyId         string `protobuf:"bytes,1,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RotateKeyResponse) Reset() {
+	*x = RotateKeyResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RotateKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RotateKeyResponse) ProtoMessage() {}
+
+func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
+func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+}
+
+func (x *RotateKeyResponse) GetKeyId() string {
+	if x != nil {
+		return x.KeyId
+	}
+	return ""
+}
+
 // ReplaceAuthorityRequest has no parameters.
 type ReplaceAuthorityRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2902,7 +3003,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2914,7 +3015,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2927,7 +3028,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -2946,7 +3047,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2958,7 +3059,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2971,7 +3072,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -2987,7 +3088,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2999,7 +3100,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3012,7 +3113,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -3038,7 +3139,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3050,7 +3151,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3063,7 +3164,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 // Node is a machine of the cluster.
@@ -3116,7 +3217,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3128,7 +3229,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3141,7 +3242,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Node) GetId() string {
@@ -3297,7 +3398,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3309,7 +3410,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3322,7 +3423,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -3358,7 +3459,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3471,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3484,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -3429,7 +3530,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3441,7 +3542,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3454,7 +3555,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -3489,7 +3590,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3501,7 +3602,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3514,7 +3615,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -3535,7 +3636,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3547,7 +3648,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3560,7 +3661,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -3585,7 +3686,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3597,7 +3698,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3610,7 +3711,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *NodeToken) GetId() string {
@@ -3647,7 +3748,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3659,7 +3760,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3672,7 +3773,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -3698,7 +3799,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3710,7 +3811,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3723,7 +3824,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 // ListNodesRequest has no filters.
@@ -3737,7 +3838,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3749,7 +3850,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3762,7 +3863,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -3783,7 +3884,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3795,7 +3896,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3808,7 +3909,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3831,7 +3932,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3843,7 +3944,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3856,7 +3957,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3886,7 +3987,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3898,7 +3999,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3911,7 +4012,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -3946,7 +4047,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3958,7 +4059,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3971,7 +4072,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -4021,7 +4122,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4134,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4147,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -4092,7 +4193,7 @@ type SetNodeMaintenanceRequest struct {
 
 func (x *SetNodeMaintenanceRequest) Reset() {
 	*x = SetNodeMaintenanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4104,7 +4205,7 @@ func (x *SetNodeMaintenanceRequest) String() string {
 func (*SetNodeMaintenanceRequest) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4117,7 +4218,7 @@ func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
@@ -4154,7 +4255,7 @@ type SetNodeMaintenanceResponse struct {
 
 func (x *SetNodeMaintenanceResponse) Reset() {
 	*x = SetNodeMaintenanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4166,7 +4267,7 @@ func (x *SetNodeMaintenanceResponse) String() string {
 func (*SetNodeMaintenanceResponse) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4179,7 +4280,7 @@ func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SetNodeMaintenanceResponse) GetNode() *Node {
@@ -4212,7 +4313,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4224,7 +4325,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4237,7 +4338,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -4275,7 +4376,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4287,7 +4388,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4300,7 +4401,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -4328,7 +4429,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4340,7 +4441,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4353,7 +4454,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -4376,7 +4477,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4489,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4502,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -4473,7 +4574,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4485,7 +4586,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4498,7 +4599,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *Pool) GetName() string {
@@ -4693,7 +4794,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4705,7 +4806,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4718,7 +4819,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -4804,7 +4905,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4816,7 +4917,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4829,7 +4930,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -4859,7 +4960,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4871,7 +4972,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4884,7 +4985,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -4912,7 +5013,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4924,7 +5025,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4937,7 +5038,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -4958,7 +5059,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4970,7 +5071,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4983,7 +5084,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -5004,7 +5105,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5016,7 +5117,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5029,7 +5130,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -5052,7 +5153,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5064,7 +5165,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5077,7 +5178,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -5105,7 +5206,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5218,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5231,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -5158,7 +5259,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5170,7 +5271,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5183,7 +5284,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -5231,7 +5332,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5243,7 +5344,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5256,7 +5357,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -5301,7 +5402,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5313,7 +5414,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5326,7 +5427,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -5367,7 +5468,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5379,7 +5480,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5392,7 +5493,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -5452,7 +5553,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5464,7 +5565,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5477,7 +5578,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -5516,7 +5617,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5528,7 +5629,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5541,7 +5642,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -5580,7 +5681,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5592,7 +5693,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5605,7 +5706,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -5646,7 +5747,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5658,7 +5759,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5671,7 +5772,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -5728,7 +5829,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5740,7 +5841,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5753,7 +5854,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *PoolObject) GetName() string {
@@ -5847,7 +5948,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5859,7 +5960,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5872,7 +5973,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -5967,7 +6068,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5979,7 +6080,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5992,7 +6093,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -6048,7 +6149,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6060,7 +6161,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6073,7 +6174,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -6094,7 +6195,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6106,7 +6207,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6119,7 +6220,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -6142,7 +6243,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6154,7 +6255,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6167,7 +6268,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Zone) GetName() string {
@@ -6211,14 +6312,16 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x1a\n" +
 	"\bexamples\x18\x03 \x03(\tR\bexamples\x12\x16\n" +
 	"\x06varied\x18\x04 \x01(\bR\x06varied\x12\x1c\n" +
-	"\tresources\x18\x05 \x01(\x03R\tresources\"q\n" +
+	"\tresources\x18\x05 \x01(\x03R\tresources\"\x90\x01\n" +
 	"\fStateBackups\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x01 \x01(\tR\n" +
 	"repository\x12\x12\n" +
 	"\x04when\x18\x02 \x01(\tR\x04when\x12\x12\n" +
 	"\x04keep\x18\x03 \x01(\tR\x04keep\x12\x19\n" +
-	"\bsaved_at\x18\x04 \x01(\tR\asavedAt\"\x91\x01\n" +
+	"\bsaved_at\x18\x04 \x01(\tR\asavedAt\x12\x1d\n" +
+	"\n" +
+	"lacks_keys\x18\x05 \x01(\bR\tlacksKeys\"\x91\x01\n" +
 	"\x17PlanStateBackupsRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
 	"\n" +
@@ -6390,7 +6493,11 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\x03 \x01(\tR\tcreatedAt\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x04 \x01(\tR\texpiresAt\"I\n" +
+	"expires_at\x18\x04 \x01(\tR\texpiresAt\"B\n" +
+	"\x10RotateKeyRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"*\n" +
+	"\x11RotateKeyResponse\x12\x15\n" +
+	"\x06key_id\x18\x01 \x01(\tR\x05keyId\"I\n" +
 	"\x17ReplaceAuthorityRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x1a\n" +
 	"\x18ReplaceAuthorityResponse\"^\n" +
@@ -6629,7 +6736,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
 	"\x04Zone\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tavailable\x18\x02 \x01(\bR\tavailable2\xda\v\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa0\f\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
 	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12Y\n" +
@@ -6649,6 +6756,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\fGetAuthority\x12\x1d.cairn.v1.GetAuthorityRequest\x1a\x1e.cairn.v1.GetAuthorityResponse\x12Y\n" +
 	"\x10ReplaceAuthority\x12!.cairn.v1.ReplaceAuthorityRequest\x1a\".cairn.v1.ReplaceAuthorityResponse\x12V\n" +
 	"\x0fFinishAuthority\x12 .cairn.v1.FinishAuthorityRequest\x1a!.cairn.v1.FinishAuthorityResponse\x12D\n" +
+	"\tRotateKey\x12\x1a.cairn.v1.RotateKeyRequest\x1a\x1b.cairn.v1.RotateKeyResponse\x12D\n" +
 	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xda\x05\n" +
 	"\vNodeService\x12V\n" +
 	"\x0fCreateNodeToken\x12 .cairn.v1.CreateNodeTokenRequest\x1a!.cairn.v1.CreateNodeTokenResponse\x12S\n" +
@@ -6685,7 +6793,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 92)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -6730,73 +6838,75 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetAuthorityRequest)(nil),        // 40: cairn.v1.GetAuthorityRequest
 	(*GetAuthorityResponse)(nil),       // 41: cairn.v1.GetAuthorityResponse
 	(*Authority)(nil),                  // 42: cairn.v1.Authority
-	(*ReplaceAuthorityRequest)(nil),    // 43: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 44: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 45: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 46: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 47: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 48: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 49: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 50: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 51: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 52: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 53: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 54: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 55: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 56: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 57: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 58: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 59: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 60: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 61: cairn.v1.DrainNodeResponse
-	(*SetNodeMaintenanceRequest)(nil),  // 62: cairn.v1.SetNodeMaintenanceRequest
-	(*SetNodeMaintenanceResponse)(nil), // 63: cairn.v1.SetNodeMaintenanceResponse
-	(*RemoveNodeRequest)(nil),          // 64: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 65: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 66: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 67: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 68: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 69: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 70: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 71: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 72: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 73: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 74: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 75: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 76: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 77: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 78: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 79: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 80: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 81: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 82: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 83: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 84: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 85: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 86: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 87: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 88: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 89: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 90: cairn.v1.Zone
-	nil,                                // 91: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 92: cairn.v1.Condition
-	(*Mutation)(nil),                   // 93: cairn.v1.Mutation
-	(*Read)(nil),                       // 94: cairn.v1.Read
-	(*Task)(nil),                       // 95: cairn.v1.Task
-	(*Fault)(nil),                      // 96: cairn.v1.Fault
+	(*RotateKeyRequest)(nil),           // 43: cairn.v1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 44: cairn.v1.RotateKeyResponse
+	(*ReplaceAuthorityRequest)(nil),    // 45: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 46: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 47: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 48: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 49: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 50: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 51: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 52: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 53: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 54: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 55: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 56: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 57: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 58: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 59: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 60: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 61: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 62: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 63: cairn.v1.DrainNodeResponse
+	(*SetNodeMaintenanceRequest)(nil),  // 64: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 65: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 66: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 67: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 68: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 69: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 70: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 71: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 72: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 73: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 74: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 75: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 76: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 77: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 78: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 79: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 80: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 81: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 82: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 83: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 84: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 85: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 86: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 87: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 88: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 89: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 90: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 91: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 92: cairn.v1.Zone
+	nil,                                // 93: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 94: cairn.v1.Condition
+	(*Mutation)(nil),                   // 95: cairn.v1.Mutation
+	(*Read)(nil),                       // 96: cairn.v1.Read
+	(*Task)(nil),                       // 97: cairn.v1.Task
+	(*Fault)(nil),                      // 98: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	92,  // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	94,  // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	3,   // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
 	2,   // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
-	92,  // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
-	93,  // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	93,  // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	93,  // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	94,  // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
+	94,  // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
+	95,  // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	96,  // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
 	12,  // 8: cairn.v1.GetSecondNetworkResponse.links:type_name -> cairn.v1.NetworkLink
 	15,  // 9: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	93,  // 10: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 10: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	20,  // 11: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	23,  // 12: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	26,  // 13: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
@@ -6807,127 +6917,130 @@ var file_cairn_v1_cluster_proto_depIdxs = []int32{
 	31,  // 18: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	34,  // 19: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	39,  // 20: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	93,  // 21: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 21: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	39,  // 22: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	95,  // 23: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	94,  // 24: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	97,  // 23: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	96,  // 24: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	42,  // 25: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	93,  // 26: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	93,  // 27: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	91,  // 28: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	92,  // 29: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	48,  // 30: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	93,  // 31: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	94,  // 32: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	53,  // 33: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	93,  // 34: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	94,  // 35: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	47,  // 36: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	94,  // 37: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	47,  // 38: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	68,  // 39: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	93,  // 40: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	47,  // 41: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	93,  // 42: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
-	47,  // 43: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	93,  // 44: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	96,  // 45: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	92,  // 46: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	93,  // 47: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	68,  // 48: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	93,  // 49: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	68,  // 50: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	94,  // 51: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	68,  // 52: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	94,  // 53: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	68,  // 54: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	93,  // 55: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	68,  // 56: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	93,  // 57: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	68,  // 58: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	85,  // 59: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	93,  // 60: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	85,  // 61: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	95,  // 62: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	86,  // 63: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	87,  // 64: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	94,  // 65: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	90,  // 66: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	13,  // 67: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,   // 68: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	4,   // 69: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
-	6,   // 70: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
-	8,   // 71: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
-	10,  // 72: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
-	16,  // 73: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	18,  // 74: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	21,  // 75: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	24,  // 76: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	28,  // 77: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	32,  // 78: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	35,  // 79: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	37,  // 80: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	40,  // 81: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	43,  // 82: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	45,  // 83: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	88,  // 84: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	49,  // 85: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	51,  // 86: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	54,  // 87: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	56,  // 88: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	58,  // 89: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	60,  // 90: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	62,  // 91: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	64,  // 92: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	66,  // 93: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	73,  // 94: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	75,  // 95: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	69,  // 96: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	71,  // 97: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	77,  // 98: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	79,  // 99: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	81,  // 100: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	83,  // 101: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	14,  // 102: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,   // 103: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	5,   // 104: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
-	7,   // 105: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
-	9,   // 106: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
-	11,  // 107: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
-	17,  // 108: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	19,  // 109: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	22,  // 110: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	25,  // 111: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	29,  // 112: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	33,  // 113: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	36,  // 114: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	38,  // 115: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	41,  // 116: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	44,  // 117: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	46,  // 118: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	89,  // 119: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	50,  // 120: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	52,  // 121: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	55,  // 122: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	57,  // 123: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	59,  // 124: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	61,  // 125: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	63,  // 126: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	65,  // 127: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	67,  // 128: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	74,  // 129: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	76,  // 130: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	70,  // 131: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	72,  // 132: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	78,  // 133: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	80,  // 134: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	82,  // 135: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	84,  // 136: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	102, // [102:137] is the sub-list for method output_type
-	67,  // [67:102] is the sub-list for method input_type
-	67,  // [67:67] is the sub-list for extension type_name
-	67,  // [67:67] is the sub-list for extension extendee
-	0,   // [0:67] is the sub-list for field type_name
+	95,  // 26: cairn.v1.RotateKeyRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 27: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	95,  // 28: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	93,  // 29: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	94,  // 30: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	50,  // 31: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	95,  // 32: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	96,  // 33: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	55,  // 34: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	95,  // 35: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	96,  // 36: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	49,  // 37: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	96,  // 38: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	49,  // 39: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	70,  // 40: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	95,  // 41: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	49,  // 42: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	95,  // 43: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	49,  // 44: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	95,  // 45: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	98,  // 46: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	94,  // 47: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	95,  // 48: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 49: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	95,  // 50: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 51: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	96,  // 52: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	70,  // 53: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	96,  // 54: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	70,  // 55: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	95,  // 56: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 57: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	95,  // 58: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	70,  // 59: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	87,  // 60: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	95,  // 61: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	87,  // 62: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	97,  // 63: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	88,  // 64: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	89,  // 65: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	96,  // 66: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	92,  // 67: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	13,  // 68: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,   // 69: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	4,   // 70: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	6,   // 71: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	8,   // 72: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
+	10,  // 73: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
+	16,  // 74: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	18,  // 75: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	21,  // 76: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	24,  // 77: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	28,  // 78: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	32,  // 79: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	35,  // 80: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	37,  // 81: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	40,  // 82: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	45,  // 83: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	47,  // 84: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	43,  // 85: cairn.v1.ClusterService.RotateKey:input_type -> cairn.v1.RotateKeyRequest
+	90,  // 86: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	51,  // 87: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	53,  // 88: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	56,  // 89: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	58,  // 90: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	60,  // 91: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	62,  // 92: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	64,  // 93: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	66,  // 94: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	68,  // 95: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	75,  // 96: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	77,  // 97: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	71,  // 98: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	73,  // 99: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	79,  // 100: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	81,  // 101: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	83,  // 102: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	85,  // 103: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	14,  // 104: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,   // 105: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	5,   // 106: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	7,   // 107: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	9,   // 108: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
+	11,  // 109: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
+	17,  // 110: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	19,  // 111: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	22,  // 112: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	25,  // 113: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	29,  // 114: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	33,  // 115: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	36,  // 116: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	38,  // 117: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	41,  // 118: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	46,  // 119: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	48,  // 120: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	44,  // 121: cairn.v1.ClusterService.RotateKey:output_type -> cairn.v1.RotateKeyResponse
+	91,  // 122: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	52,  // 123: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	54,  // 124: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	57,  // 125: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	59,  // 126: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	61,  // 127: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	63,  // 128: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	65,  // 129: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	67,  // 130: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	69,  // 131: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	76,  // 132: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	78,  // 133: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	72,  // 134: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	74,  // 135: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	80,  // 136: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	82,  // 137: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	84,  // 138: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	86,  // 139: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	104, // [104:140] is the sub-list for method output_type
+	68,  // [68:104] is the sub-list for method input_type
+	68,  // [68:68] is the sub-list for extension type_name
+	68,  // [68:68] is the sub-list for extension extendee
+	0,   // [0:68] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -6942,7 +7055,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   92,
+			NumMessages:   94,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -36,6 +36,7 @@ const (
 	ClusterService_GetAuthority_FullMethodName       = "/cairn.v1.ClusterService/GetAuthority"
 	ClusterService_ReplaceAuthority_FullMethodName   = "/cairn.v1.ClusterService/ReplaceAuthority"
 	ClusterService_FinishAuthority_FullMethodName    = "/cairn.v1.ClusterService/FinishAuthority"
+	ClusterService_RotateKey_FullMethodName          = "/cairn.v1.ClusterService/RotateKey"
 	ClusterService_ListZones_FullMethodName          = "/cairn.v1.ClusterService/ListZones"
 )
 
@@ -92,6 +93,9 @@ type ClusterServiceClient interface {
 	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
 	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(ctx context.Context, in *FinishAuthorityRequest, opts ...grpc.CallOption) (*FinishAuthorityResponse, error)
+	// RotateKey replaces the key that wraps the keys of encrypted volumes, and destroys the old one.
+	// All storage nodes must be up.
+	RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
 	// ListZones returns the zones in which shares can be placed.
 	ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error)
 }
@@ -274,6 +278,16 @@ func (c *clusterServiceClient) FinishAuthority(ctx context.Context, in *FinishAu
 	return out, nil
 }
 
+func (c *clusterServiceClient) RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RotateKeyResponse)
+	err := c.cc.Invoke(ctx, ClusterService_RotateKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListZonesResponse)
@@ -337,6 +351,9 @@ type ClusterServiceServer interface {
 	// FinishAuthority finishes a CA rotation. Nodes present certificates from the new CA, and the old
 	// CA is no longer trusted. All nodes must be up.
 	FinishAuthority(context.Context, *FinishAuthorityRequest) (*FinishAuthorityResponse, error)
+	// RotateKey replaces the key that wraps the keys of encrypted volumes, and destroys the old one.
+	// All storage nodes must be up.
+	RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
 	// ListZones returns the zones in which shares can be placed.
 	ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
@@ -399,6 +416,9 @@ func (UnimplementedClusterServiceServer) ReplaceAuthority(context.Context, *Repl
 }
 func (UnimplementedClusterServiceServer) FinishAuthority(context.Context, *FinishAuthorityRequest) (*FinishAuthorityResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method FinishAuthority not implemented")
+}
+func (UnimplementedClusterServiceServer) RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RotateKey not implemented")
 }
 func (UnimplementedClusterServiceServer) ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListZones not implemented")
@@ -730,6 +750,24 @@ func _ClusterService_FinishAuthority_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_RotateKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RotateKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).RotateKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_RotateKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).RotateKey(ctx, req.(*RotateKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_ListZones_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListZonesRequest)
 	if err := dec(in); err != nil {
@@ -822,6 +860,10 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "FinishAuthority",
 			Handler:    _ClusterService_FinishAuthority_Handler,
+		},
+		{
+			MethodName: "RotateKey",
+			Handler:    _ClusterService_RotateKey_Handler,
 		},
 		{
 			MethodName: "ListZones",
