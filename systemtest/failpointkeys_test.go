@@ -28,8 +28,9 @@ func TestFailpointsOfKeyRotation(t *testing.T) {
 	s := &rotationScenario{cluster: c, points: p, image: bytes.Repeat([]byte("data"), 1<<18), file: filepath.Join(t.TempDir(), "db.raw")}
 	c.mustSucceed(c.Start(t.Context(), 3))
 	c.mustSucceed(os.WriteFile(s.file, s.image, 0o600))
-	c.mustRun(nil, "type", "create", "secret", "--format", "block", "--spec", "replication_type=sync", "--spec", "encrypted=true")
-	c.mustRun(nil, "volume", "import", "db", s.file, "--type", "secret", "--replicas", "3")
+	c.mustRun(nil, "type", "create", "secret", "--format", "block", "--spec", "replication_type=sync", "--spec", "encrypted=true", "--spec", "default_replicas=3")
+	c.mustRun(nil, "volume", "import", "db", s.file, "--type", "secret")
+	s.verifyRecovery() // A process records each failpoint only once, so they must be new.
 	reached := slices.DeleteFunc(p.findReachedFailpoints(t, s), func(name string) bool { return !isRotationStep(name) })
 	for _, name := range p.all {
 		if isRotationStep(name) && !slices.Contains(reached, name) {
