@@ -25,6 +25,8 @@ type Cluster struct {
 	WrappingKeyAt int64  `json:",omitempty" since:"11"` // when it was created
 	// KeyAddedAt is when the last key of a volume was created. Older saved states lack that key.
 	KeyAddedAt int64 `json:",omitempty" since:"11"`
+	// Lock is the zero value until an administrator locks the cluster.
+	Lock ClusterLock `json:",omitzero" since:"11"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

@@ -20,7 +20,7 @@ const module = "github.com/cairn-storage/cairn"
 var layers = map[string][]string{
 	"":                            {},
 	"fsm":                         {"", "internal/policy/fitness"},
-	"cluster":                     {"", "fsm", "cluster/internal/downtime", "drivers/record", "internal/tlsbatch", "program", "rpc/pb"},
+	"cluster":                     {"", "fsm", "cluster/internal/downtime", "drivers/record", "internal/seal", "internal/tlsbatch", "program", "rpc/pb"},
 	"cluster/internal/downtime":   {"drivers/record"},
 	"cluster/placement":           {"", "fsm", "internal/policy"},
 	"cluster/pools":               {"", "fsm", "cluster", "drivers"},

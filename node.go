@@ -45,6 +45,9 @@ type Node struct {
 	Second SecondInterfaces `json:",omitzero" since:"11"`
 	// Paths is the zero value if both networks work, or if there is only one.
 	Paths PathFaults `json:",omitzero" since:"11"`
+	// RecoveryKey is the public part of the key that opens the node's data directory. It is empty
+	// until the node has reported that it is locked.
+	RecoveryKey string `json:",omitzero" since:"11"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.

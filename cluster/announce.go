@@ -223,6 +223,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ReportReplicas:
 		subject = c.Node
+	case *fsm.ReportLocked:
+		subject = c.Node
 	case *fsm.ReportLoops:
 		subject = c.Node
 	case *fsm.DeclareServerSupport:

@@ -101,7 +101,12 @@ func ReadBackup(in io.Reader) (*Backup, error) {
 // FetchBackup downloads a backup from the local server at address. It authenticates with the node
 // certificate in dataDir.
 func FetchBackup(ctx context.Context, dataDir, address string) (data []byte, err error) {
-	id, err := loadStorageIdentity(dataDir)
+	return FetchBackupWithKey(ctx, dataDir, nil, address)
+}
+
+// FetchBackupWithKey is FetchBackup for a data directory that may be locked.
+func FetchBackupWithKey(ctx context.Context, dataDir string, key identity.Key, address string) (data []byte, err error) {
+	id, err := loadStorageIdentity(dataDir, key)
 	if err != nil {
 		return nil, err
 	}

@@ -13,12 +13,14 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/consensus"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cluster/lease"
 )
 
 // Config configures a Node. DataDir, Listener, Advertise and Logger are required.
 type Config struct {
 	DataDir string
+	Key     identity.Key // opens DataDir if it is locked
 	// Listener is the cluster port. The node owns it, even if Open fails. It must limit the number
 	// of connections; see package mux.
 	Listener net.Listener

@@ -1,6 +1,10 @@
 package cluster
 
-import "github.com/cairn-storage/cairn/cluster/identity"
+import (
+	"errors"
+
+	"github.com/cairn-storage/cairn/cluster/identity"
+)
 
 // Identity holds a node's name, certificate and keys; see package identity.
 type Identity = identity.Identity
@@ -26,9 +30,22 @@ func Init(c InitConfig) (*Identity, error) {
 }
 
 // LoadIdentity reads the identity in a data directory. It returns cairn.ErrNotFound if there is
-// none.
-func LoadIdentity(dataDir string) (*Identity, error) {
-	id, err := identity.Load(dataDir)
+// none, and identity.ErrLocked if the directory is locked.
+func LoadIdentity(dataDir string) (*Identity, error) { return OpenIdentity(dataDir, nil) }
+
+// DescribeIdentity is LoadIdentity for callers that need no key. For a locked directory, the result
+// has only its exported fields other than the keys, and its methods must not be called.
+func DescribeIdentity(dataDir string) (*Identity, error) {
+	id, err := LoadIdentity(dataDir)
+	if errors.Is(err, identity.ErrLocked) {
+		return id, nil
+	}
+	return id, err
+}
+
+// OpenIdentity is LoadIdentity for a data directory that may be locked.
+func OpenIdentity(dataDir string, key identity.Key) (*Identity, error) {
+	id, err := identity.Open(dataDir, key)
 	// Include the node's name in the recovery advice if the name was readable.
 	if err != nil && id != nil {
 		return id, addRecoveryAdvice(err, dataDir, id.Name)

@@ -31,6 +31,8 @@ type JoinConfig struct {
 	Version uint32
 	// IsWitness makes the machine the cluster's witness, in place of a former one.
 	IsWitness bool
+	// UnlockSecret is the output of the machine's unlock command. A locked cluster needs it.
+	UnlockSecret []byte
 }
 
 // Join makes this machine a node of the token's cluster. It verifies that a member presents the
@@ -57,7 +59,7 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 		}
 		token.Name, chosenName = c.Name, c.Name
 	}
-	candidate, err := identity.NewCandidate(c.DataDir, token, c.Hosts)
+	candidate, err := identity.NewLockedCandidate(c.DataDir, token, c.Hosts, c.UnlockSecret)
 	if err != nil {
 		return nil, err
 	}
@@ -65,7 +67,7 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 	for _, address := range token.Addresses {
 		request := &peerv1.JoinRequest{
 			TokenId: string(token.ID), Secret: token.Secret, CertificateRequest: candidate.Request, WallTime: c.Now().UnixNano(), CommandVersion: cmp.Or(c.Version, fsm.CurrentVersion),
-			Name: chosenName,
+			Name: chosenName, CanLock: len(c.UnlockSecret) > 0,
 		}
 		if c.IsWitness {
 			request.CertificateRequest, request.WitnessCertificateRequest = nil, candidate.Request
@@ -77,6 +79,9 @@ func Join(ctx context.Context, c JoinConfig) (*Identity, error) {
 		}
 		if c.IsWitness && !response.GetSupportsWitness() {
 			return nil, fmt.Errorf("join: the cluster's leader runs an older version of Cairn that knows no witness; upgrade all nodes first: %w", cairn.ErrUpgrade)
+		}
+		if response.GetNeedsLock() {
+			return nil, errors.Join(identity.ErrNoUnlockCommand, candidate.Discard())
 		}
 		if err := errorFromPB(response.GetRefused()); err != nil {
 			return nil, err
@@ -130,6 +135,7 @@ func grantFromResponse(response *peerv1.JoinResponse) (identity.Grant, error) {
 		Certificate: response.GetCertificate(), AuthorityPEM: response.GetAuthorityCertificatePem(), SignerPEM: response.GetAuthorityKeyPem(),
 		GossipKey: response.GetGossipKey(), ClusterKey: response.GetClusterKey(), Patience: int(response.GetPatience()),
 		PeerAddresses: response.GetPeerAddresses(),
+		Recovery:      cairn.RecoveryKey{Public: response.GetRecoveryPublic(), Sealed: response.GetRecoverySealed()},
 	}
 	if len(response.GetRegisterPools()) == 0 {
 		return grant, nil

@@ -108,6 +108,10 @@ func (n *Node) admitJoiner(ctx context.Context, request *peerv1.JoinRequest) (re
 	if result := n.machine.DryRun(n.internalCommandMeta(), consume); errors.Is(result.Err, cairn.ErrNotFound) || errors.Is(result.Err, cairn.ErrDenied) {
 		return &peerv1.JoinResponse{Refused: errorToPB(result.Err)}, nil
 	}
+	if n.View().ClusterLock().RequestedAt != 0 && !request.GetCanLock() {
+		token := n.View().Token(consume.ID)
+		return &peerv1.JoinResponse{Refused: errorToPB(identity.ErrNoUnlockCommand), NeedsLock: token != nil && len(token.UsedBy) == 0}, nil
+	}
 	// The joining machine chooses the fields, and an older node would stop at one that it does not know.
 	if err := cmp.Or(n.checkNodesKnow(consume), n.checkWitnessCanJoin(ctx, consume)); err != nil {
 		return &peerv1.JoinResponse{Refused: errorToPB(err)}, nil
@@ -185,6 +189,7 @@ func (n *Node) newJoinResponse(node cairn.NodeID, csr []byte, isWitness bool) (*
 			Id: string(cluster.ID), Name: cluster.Name, CaFingerprint: cluster.CAFingerprint, CreatedAt: cluster.CreatedAt,
 		},
 		PeerAddresses: n.memberAddresses(), WallTime: now.UnixNano(), RegisterPools: pools,
+		RecoveryPublic: cluster.Lock.Recovery.Public, RecoverySealed: cluster.Lock.Recovery.Sealed,
 	}
 	if !isWitness {
 		response.AuthorityKeyPem, response.ClusterKey = keyPEM, n.identity.ClusterKey

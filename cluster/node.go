@@ -85,7 +85,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	if _, _, err := net.SplitHostPort(config.Advertise); err != nil {
 		return nil, fmt.Errorf("address to advertise: %w: %w", err, cairn.ErrInvalid)
 	}
-	id, err := LoadIdentity(config.DataDir)
+	id, err := OpenIdentity(config.DataDir, config.Key)
 	if err != nil {
 		return nil, err
 	}

@@ -18,6 +18,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/consensus"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
@@ -35,7 +36,12 @@ type Recovery struct {
 // NewRecovery opens a node's data directory. It returns cairn.ErrInUse while the node's server
 // runs.
 func NewRecovery(dataDir string, logger *slog.Logger) (*Recovery, error) {
-	id, err := loadStorageIdentity(dataDir)
+	return NewRecoveryWithKey(dataDir, nil, logger)
+}
+
+// NewRecoveryWithKey is NewRecovery for a data directory that may be locked.
+func NewRecoveryWithKey(dataDir string, key identity.Key, logger *slog.Logger) (*Recovery, error) {
+	id, err := loadStorageIdentity(dataDir, key)
 	if err != nil {
 		return nil, err
 	}

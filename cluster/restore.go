@@ -36,12 +36,14 @@ type Restore struct {
 	Repository *cairn.Setting
 	// HasOwnRepositories is set if the node's configuration file has repositories.
 	HasOwnRepositories bool
+	// UnlockSecret is the output of the machine's unlock command. A locked cluster needs it.
+	UnlockSecret []byte
 }
 
 // Run restores the cluster, or only runs the checks if dry is set. It fails while another node is
 // running, because then at least part of the cluster still exists.
 func (r *Restore) Run(ctx context.Context, dry bool) error {
-	switch id, err := LoadIdentity(r.DataDir); {
+	switch id, err := DescribeIdentity(r.DataDir); {
 	case err == nil:
 		return fmt.Errorf("data directory %s: belongs to node %s of cluster %s; to restore, move it away first: %w", r.DataDir, id.Name, id.Cluster.Name, cairn.ErrExists)
 	case !errors.Is(err, cairn.ErrNotFound):
@@ -54,13 +56,17 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if node.IsWitness {
 		return fmt.Errorf("node %s: is a witness; restore as one of: %s: %w", r.Node, strings.Join(r.Nodes(), ", "), cairn.ErrInvalid)
 	}
+	lock := r.Backup.View().ClusterLock()
+	if lock.RequestedAt != 0 && len(r.UnlockSecret) == 0 {
+		return identity.ErrNoUnlockCommand
+	}
 	// Compute the generation number (incarnation) of the node's new data directory with the state
 	// machine's formula, so that both agree.
 	incarnation := max(r.Now.UnixNano(), node.Incarnation+1)
 	restored, err := identity.Restore(node, incarnation, identity.Grant{
 		Cluster: r.Backup.Cluster, AuthorityPEM: r.Backup.Authority, SignerPEM: r.Backup.Signer,
 		GossipKey: r.Backup.GossipKey, ClusterKey: r.Backup.ClusterKey, Patience: r.Backup.Patience, Pools: r.FormerPools(),
-		Keyring: r.Backup.Keyring,
+		Keyring: r.Backup.Keyring, Recovery: lock.Recovery,
 	}, r.Hosts, r.Now)
 	if err != nil {
 		return err
@@ -72,7 +78,7 @@ func (r *Restore) Run(ctx context.Context, dry bool) error {
 	if err != nil || dry {
 		return err
 	}
-	return restored.Commit(r.DataDir, func(dir string) error {
+	return restored.CommitLocked(r.DataDir, r.UnlockSecret, func(dir string) error {
 		self := raft.Server{Suffrage: raft.Voter, ID: raftID(node.ID), Address: raftAddress(node.ID, r.Advertise)}
 		return consensus.BootstrapFromSnapshot(dir, r.Backup.state.Snapshot(), r.Backup.Term, self, r.Logger, commands...)
 	})

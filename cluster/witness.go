@@ -43,9 +43,9 @@ func (n *Node) requestCertificateFrom(ctx context.Context, next *identity.Author
 	return nil
 }
 
-// loadStorageIdentity is LoadIdentity for the commands that need the cluster's keys.
-func loadStorageIdentity(dataDir string) (*Identity, error) {
-	id, err := LoadIdentity(dataDir)
+// loadStorageIdentity is OpenIdentity for the commands that need the cluster's keys.
+func loadStorageIdentity(dataDir string, key identity.Key) (*Identity, error) {
+	id, err := OpenIdentity(dataDir, key)
 	if err == nil && id.IsWitness {
 		return nil, fmt.Errorf("node %s: is a witness, and has no keys; run this command on a storage node: %w", id.Name, cairn.ErrPrecondition)
 	}
@@ -55,7 +55,7 @@ func loadStorageIdentity(dataDir string) (*Identity, error) {
 // isWitnessCommand reports whether a witness may send the command about itself.
 func isWitnessCommand(command fsm.Command) bool {
 	switch command.(type) {
-	case *fsm.RegisterNode, *fsm.RegisterPools, *fsm.ReportDuplicate, *fsm.ReportStopping, *fsm.ReportLoops:
+	case *fsm.RegisterNode, *fsm.RegisterPools, *fsm.ReportDuplicate, *fsm.ReportStopping, *fsm.ReportLoops, *fsm.ReportLocked:
 		return true
 	}
 	return false

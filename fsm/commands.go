@@ -146,6 +146,10 @@ const (
 	OpReportSecondInterfaces Op = 163
 	OpSetPathFaults          Op = 164
 
+	OpLockCluster        Op = 52
+	OpReplaceRecoveryKey Op = 53
+	OpReportLocked       Op = 54
+
 	OpRecordUnplacedShare Op = 187
 
 	OpCreateFileServer Op = 138
@@ -383,6 +387,10 @@ var ops = map[Op]func() Command{
 	OpReportSlowPool:         func() Command { return new(ReportSlowPool) },
 
 	OpCreateShares: func() Command { return new(CreateShares) },
+
+	OpLockCluster:        func() Command { return new(LockCluster) },
+	OpReplaceRecoveryKey: func() Command { return new(ReplaceRecoveryKey) },
+	OpReportLocked:       func() Command { return new(ReportLocked) },
 
 	OpRecordUnplacedShare: func() Command { return new(RecordUnplacedShare) },
 

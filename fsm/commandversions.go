@@ -84,6 +84,8 @@ func Version(c Command) uint32 {
 		introduced = UserGroupsVersion
 	case OpSetWrappingKey, OpRewrapVolumeKeys:
 		introduced = VolumeKeysVersion
+	case OpLockCluster, OpReplaceRecoveryKey, OpReportLocked:
+		introduced = clusterLockVersion
 	case OpRecordClock:
 		introduced = clockVersion
 	case OpRecoverQuorum:

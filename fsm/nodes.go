@@ -81,7 +81,7 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	}
 	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
 	row.MaintenanceUntil, row.IsRetiring = old.MaintenanceUntil, old.IsRetiring
-	row.Second, row.Paths = old.Second, old.Paths
+	row.Second, row.Paths, row.RecoveryKey = old.Second, old.Paths, old.RecoveryKey
 	if tx.hasVersion(HealingVersion) {
 		row.RegisteredAt = tx.meta.At
 	}

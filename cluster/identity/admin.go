@@ -15,8 +15,29 @@ import (
 // created the cluster. Other nodes return cairn.ErrNotFound. The certificate is committed together
 // with the identity, so a crash cannot leave a cluster without an administrator.
 func LoadAdmin(dataDir string) (Bundle, error) {
-	path := filepath.Join(identityDir(dataDir), fileAdmin)
-	data, err := os.ReadFile(path)
+	return OpenAdmin(dataDir, nil)
+}
+
+// OpenAdmin is LoadAdmin for a data directory that may be locked.
+func OpenAdmin(dataDir string, key Key) (Bundle, error) {
+	switch lock, err := ReadLock(dataDir); {
+	case err != nil:
+		return Bundle{}, err
+	case lock != nil && !lock.Accepts(key):
+		return Bundle{}, fmt.Errorf("data directory %s: %w", dataDir, ErrLocked)
+	}
+	return readAdmin(dataDir, newSecretFiles(identityDir(dataDir), key))
+}
+
+// HasAdmin reports whether a data directory is known to have an administrator's certificate.
+func HasAdmin(dataDir string) bool {
+	_, err := os.Lstat(filepath.Join(identityDir(dataDir), fileAdmin))
+	return err == nil
+}
+
+func readAdmin(dataDir string, f *secretFiles) (Bundle, error) {
+	path := f.path(fileAdmin)
+	data, err := f.readSecret(fileAdmin)
 	if errors.Is(err, fs.ErrNotExist) {
 		return Bundle{}, fmt.Errorf("data directory %s: has no administrator's certificate, because the cluster was created on another node: %w", dataDir, cairn.ErrNotFound)
 	}
@@ -37,7 +58,7 @@ func LoadAdmin(dataDir string) (Bundle, error) {
 // signAdminCertAgain re-signs the first administrator's certificate with the given CA, if this node
 // stores it.
 func (i *Identity) signAdminCertAgain(authority *Authority) error {
-	admin, err := LoadAdmin(i.dataDir)
+	admin, err := readAdmin(i.dataDir, i.files)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return nil
 	}
@@ -53,5 +74,5 @@ func (i *Identity) signAdminCertAgain(authority *Authority) error {
 		return err
 	}
 	admin.CertificatePEM, admin.AuthorityPEM = EncodeCertificate(der), EncodeCertificate(authority.Certificate.Raw)
-	return replaceFile(identityDir(i.dataDir), fileAdmin, admin.PEM())
+	return i.files.writeSecret(fileAdmin, admin.PEM())
 }

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -31,7 +29,13 @@ type joinRecord struct {
 // NewCandidate prepares an unused data directory for joining, or resumes an earlier attempt with
 // the same token.
 func NewCandidate(dataDir string, token Token, hosts []string) (*Candidate, error) {
-	staging, err := openStagingDir(dataDir)
+	return NewLockedCandidate(dataDir, token, hosts, nil)
+}
+
+// NewLockedCandidate is NewCandidate for a machine whose unlock command has printed secret. The
+// machine stores no plain key until it knows that the cluster is not locked.
+func NewLockedCandidate(dataDir string, token Token, hosts []string, secret []byte) (*Candidate, error) {
+	staging, err := openStagingDir(dataDir, secret)
 	if err != nil {
 		return nil, err
 	}
@@ -49,14 +53,14 @@ func NewCandidate(dataDir string, token Token, hosts []string) (*Candidate, erro
 // loadOrCreateKey returns the key of an earlier attempt with this token, or creates and stores a
 // new key.
 func (s *stagingDir) loadOrCreateKey(token cairn.TokenID) ([]byte, error) {
-	data, err := os.ReadFile(filepath.Join(s.dir, fileJoin))
+	data, err := s.readSecret(fileJoin)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
 	if err == nil {
 		var earlier joinRecord
 		if err := json.Unmarshal(data, &earlier); err != nil {
-			return nil, fmt.Errorf("%s: %w: %w", filepath.Join(s.dir, fileJoin), err, cairn.ErrCorrupt)
+			return nil, fmt.Errorf("%s: %w: %w", s.path(fileJoin), err, cairn.ErrCorrupt)
 		}
 		if earlier.Token == token {
 			return earlier.KeyPEM, nil
@@ -69,7 +73,30 @@ func (s *stagingDir) loadOrCreateKey(token cairn.TokenID) ([]byte, error) {
 	if data, err = json.Marshal(joinRecord{Token: token, KeyPEM: keyPEM}); err != nil {
 		return nil, fmt.Errorf("identity: %w", err)
 	}
-	return keyPEM, s.writeFile(fileJoin, data)
+	return keyPEM, s.overwriteSecret(fileJoin, data)
+}
+
+// Discard erases the key of a machine that the cluster has rejected before it consumed the token.
+func (c *Candidate) Discard() error { return eraseFile(c.staging.path(fileJoin)) }
+
+// matchClusterLock locks the directory if and only if the cluster is locked.
+func (c *Candidate) matchClusterLock(recovery cairn.RecoveryKey) error {
+	s := c.staging
+	if recovery != (cairn.RecoveryKey{}) {
+		return s.addRecovery(recovery)
+	}
+	if !s.isLocked() {
+		return nil
+	}
+	// A retry needs the key, because the token is consumed.
+	data, err := s.readSecret(fileJoin)
+	if err == nil {
+		err = replaceFile(s.dir, fileJoin, data)
+	}
+	if err != nil {
+		return err
+	}
+	return s.dropLock()
 }
 
 // Grant holds the certificate, keys and settings that the cluster sends to a joining node over the
@@ -86,6 +113,8 @@ type Grant struct {
 	Pools         []cairn.Pool // pools that a rejoining node had before
 	IsWitness     bool         // SignerPEM and ClusterKey are then empty
 	Keyring       Keyring      // only from a backup; a node that joins fetches the keys later
+	// Recovery is the zero value unless the cluster is locked.
+	Recovery cairn.RecoveryKey
 }
 
 // parseCAs parses the CAs that the cluster sent to the joining node.
@@ -122,6 +151,9 @@ func (c *Candidate) Accept(g Grant) (*Identity, error) {
 		return nil, err
 	}
 	i.credential.Store(credential)
+	if err := c.matchClusterLock(g.Recovery); err != nil {
+		return nil, err
+	}
 	// failpoint: accepted
 	return i, i.commitStagingDir(c.staging)
 }

@@ -50,6 +50,7 @@ type Identity struct {
 	keyring     atomic.Pointer[Keyring]
 	keyringMu   sync.Mutex // guards the file of the keyring
 	dataDir     string
+	files       *secretFiles
 }
 
 // Credential returns the node's current certificate and key.
@@ -98,7 +99,7 @@ func Bootstrap(dataDir, nodeName, clusterName string, hosts []string, timeoutSca
 	if err := cairn.CheckName("cluster", clusterName); err != nil {
 		return nil, err
 	}
-	staging, err := openStagingDir(dataDir)
+	staging, err := openStagingDir(dataDir, nil)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +125,7 @@ func Bootstrap(dataDir, nodeName, clusterName string, hosts []string, timeoutSca
 		return nil, err
 	}
 	i.credential.Store(credential)
-	if err := staging.writeFile(fileAdmin, admin.PEM()); err != nil {
+	if err := staging.writeSecret(fileAdmin, admin.PEM()); err != nil {
 		return nil, err
 	}
 	return i, i.commitStagingDir(staging)
@@ -250,7 +251,7 @@ func (i *Identity) Renew(der, keyPEM []byte) error {
 		// is about to switch too, so a retry will succeed.
 		return fmt.Errorf("node certificate: is signed by the CA that is being replaced: %w", cairn.ErrUnavailable)
 	}
-	if err := replaceFile(identityDir(i.dataDir), fileNode, credentialPEM(der, keyPEM)); err != nil {
+	if err := i.files.writeSecret(fileNode, credentialPEM(der, keyPEM)); err != nil {
 		return err
 	}
 	i.credential.Store(credential)

@@ -8,8 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -130,7 +128,7 @@ func (i *Identity) updateKeyring(change func(Keyring) Keyring) error {
 	if len(ring) == len(i.Keyring()) {
 		return nil
 	}
-	if err := ring.store(identityDir(i.dataDir)); err != nil {
+	if err := ring.store(i.files); err != nil {
 		return err
 	}
 	// failpoint: rotation-stored
@@ -138,12 +136,12 @@ func (i *Identity) updateKeyring(change func(Keyring) Keyring) error {
 	return nil
 }
 
-func (r Keyring) store(dir string) error {
+func (r Keyring) store(f *secretFiles) error {
 	data, err := json.Marshal(r)
 	if err = cmp.Or(err, r.validate()); err != nil {
 		return fmt.Errorf("wrapping keys: %w", err)
 	}
-	return replaceFile(dir, fileKeyring, data)
+	return f.overwriteSecret(fileKeyring, data)
 }
 
 func (r Keyring) validate() error {
@@ -153,9 +151,9 @@ func (r Keyring) validate() error {
 	return nil
 }
 
-func (i *Identity) loadKeyring(dir string) error {
-	path := filepath.Join(dir, fileKeyring)
-	data, err := os.ReadFile(path)
+func (i *Identity) loadKeyring() error {
+	path := i.files.path(fileKeyring)
+	data, err := i.files.readSecret(fileKeyring)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}

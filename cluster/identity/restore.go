@@ -17,7 +17,8 @@ type Restored struct {
 	*Identity
 	Admin cairn.User // new administrator; Commit stores the certificate for LoadAdmin
 
-	bundle Bundle
+	bundle   Bundle
+	recovery cairn.RecoveryKey
 }
 
 // restoredAdminName names the administrator that a restore creates. A separate name keeps the
@@ -57,7 +58,7 @@ func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now t
 	if err != nil {
 		return nil, err
 	}
-	r := &Restored{Identity: i, Admin: *i.Founder, bundle: bundle}
+	r := &Restored{Identity: i, Admin: *i.Founder, bundle: bundle, recovery: g.Recovery}
 	// Clear the record of the first administrator, which is needed only to initialise a new
 	// cluster's state.
 	i.Founder = nil
@@ -67,6 +68,15 @@ func Restore(node *cairn.Node, incarnation int64, g Grant, hosts []string, now t
 // Commit writes the identity to the data directory, after calling createLog to create the Raft log
 // there. It first deletes a log left by an interrupted attempt.
 func (r *Restored) Commit(dataDir string, createLog func(raft string) error) error {
+	return r.CommitLocked(dataDir, nil, createLog)
+}
+
+// CommitLocked is Commit for a cluster that may be locked. secret is the output of the unlock command.
+func (r *Restored) CommitLocked(dataDir string, secret []byte, createLog func(raft string) error) error {
+	isLocked := r.recovery != cairn.RecoveryKey{}
+	if !isLocked {
+		secret = nil
+	}
 	unfinished, raft := filepath.Join(identityDir(dataDir)+".tmp", fileRestore), filepath.Join(dataDir, "raft")
 	if _, err := os.Lstat(unfinished); err == nil {
 		if err := os.RemoveAll(raft); err != nil {
@@ -75,17 +85,20 @@ func (r *Restored) Commit(dataDir string, createLog func(raft string) error) err
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("data directory: %w", err)
 	}
-	staging, err := openStagingDir(dataDir)
+	staging, err := openStagingDir(dataDir, secret)
+	if err == nil && isLocked {
+		err = staging.addRecovery(r.recovery)
+	}
 	if err != nil {
 		return err
 	}
-	if err := staging.writeFile(fileRestore, nil); err != nil {
+	if err := replaceFile(staging.dir, fileRestore, nil); err != nil {
 		return err
 	}
 	if err := createLog(raft); err != nil {
 		return err
 	}
-	if err := staging.writeFile(fileAdmin, r.bundle.PEM()); err != nil {
+	if err := staging.writeSecret(fileAdmin, r.bundle.PEM()); err != nil {
 		return err
 	}
 	return r.commitStagingDir(staging)

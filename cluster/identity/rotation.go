@@ -107,7 +107,7 @@ func (i *Identity) TrustSuccessorCA(next *Authority) error {
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(identityDir(i.dataDir), fileSuccessor, append(certPEM, keyPEM...)); err != nil {
+	if err := i.files.writeSecret(fileSuccessor, append(certPEM, keyPEM...)); err != nil {
 		return err
 	}
 	i.authorities.Store(&trustedCAs{current: i.Authority(), next: next})
@@ -141,7 +141,7 @@ func (i *Identity) CommitAuthority(fingerprint string) error {
 	defer i.caFilesMu.Unlock()
 	if next := i.Successor(); next != nil && next.Fingerprint() == fingerprint {
 		// This write is the commit point. Afterwards the old CA is untrusted, even after a crash.
-		if err := i.writeIdentityFile(identityDir(i.dataDir), fingerprint); err != nil {
+		if err := i.writeIdentityFile(i.files, fingerprint); err != nil {
 			return err
 		}
 		i.authorities.Store(&trustedCAs{current: next})
@@ -153,7 +153,7 @@ func (i *Identity) CommitAuthority(fingerprint string) error {
 // rotation is committed.
 func (i *Identity) promoteSuccessorCAFiles() error {
 	dir, current := identityDir(i.dataDir), i.Authority()
-	successor, err := loadSuccessorCA(dir)
+	successor, err := loadSuccessorCA(i.files)
 	if err != nil || successor == nil || successor.Fingerprint() != current.Fingerprint() {
 		return err
 	}
@@ -164,7 +164,7 @@ func (i *Identity) promoteSuccessorCAFiles() error {
 	if err != nil {
 		return err
 	}
-	if err := replaceFile(dir, fileCAKey, keyPEM); err != nil {
+	if err := i.files.writeSecret(fileCAKey, keyPEM); err != nil {
 		return err
 	}
 	if err := replaceFile(dir, fileCACert, certPEM); err != nil {
@@ -178,8 +178,8 @@ func (i *Identity) promoteSuccessorCAFiles() error {
 
 // loadSuccessorCA reads the new CA that TrustSuccessorCA stored for a CA rotation. It returns nil
 // if there is none.
-func loadSuccessorCA(dir string) (*Authority, error) {
-	data, err := os.ReadFile(filepath.Join(dir, fileSuccessor))
+func loadSuccessorCA(f *secretFiles) (*Authority, error) {
+	data, err := f.readSecret(fileSuccessor)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -188,7 +188,7 @@ func loadSuccessorCA(dir string) (*Authority, error) {
 	}
 	block, key := pem.Decode(data)
 	if block == nil {
-		return nil, fmt.Errorf("%s: no PEM certificate: %w", filepath.Join(dir, fileSuccessor), cairn.ErrCorrupt)
+		return nil, fmt.Errorf("%s: no PEM certificate: %w", f.path(fileSuccessor), cairn.ErrCorrupt)
 	}
 	return ParseAuthority(pem.EncodeToMemory(block), key)
 }

@@ -195,7 +195,7 @@ func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
 	if !errors.Is(err, os.ErrNotExist) {
 		return err == nil, string(data) == ownFileSystem, err
 	}
-	id, err := cluster.LoadIdentity(dataDir)
+	id, err := cluster.DescribeIdentity(dataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return false, false, nil
 	}

@@ -24,6 +24,8 @@ const (
 	LoginPassword   Purpose = "login-password"            // The owner is the user's name.
 	UserNTHash      Purpose = "user-nt-hash"              // It has no owner: a new user's name is not known yet.
 	VolumeKey       Purpose = "volume-key"                // The owner is the key's ID. A wrapping key seals it.
+	SecretFile      Purpose = "secret-file"               // The owner is the file's name. A data directory's key seals it.
+	CommandSlot     Purpose = "command-slot"              // It has no owner. The output of an unlock command seals it.
 	RepositoryKeys  Purpose = "repository-keys"           // The owner is the repository's section.
 )
 

@@ -186,7 +186,7 @@ func (s *Server) authenticateNode(ctx context.Context) (context.Context, error) 
 	}
 	method, _ := grpc.Method(ctx)
 	service, _, _ := strings.Cut(strings.TrimPrefix(method, "/cairn.peer.v1."), "/")
-	if slices.Contains([]string{"StorageService", "FileService", "BackupService", "ConfigService", "ConnectionService"}, service) {
+	if slices.Contains([]string{"StorageService", "FileService", "BackupService", "ConfigService", "ConnectionService", "LockService"}, service) {
 		if _, err := s.verifyCaller(ctx, who); err != nil {
 			return nil, err
 		}

@@ -67,7 +67,7 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 		response.StateBackups = stateBackupsPB(v)
 	}
 	if isClusterWide && hasQuorum {
-		response.Notes = twoVoterNotes(v, status)
+		response.Notes = append(twoVoterNotes(v, status), lockNotes(v)...)
 	}
 	return response, nil
 }
@@ -321,6 +321,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the receiver and its URL in the node's configuration"
 	case cairn.LoopSetting.Reason():
 		return "fix the cause; the node keeps trying, but reads the sections of its file only when it starts; an administrator can see its settings: cairn config show --node " + c.Resource.Name
+	case cairn.LoopUnlock.Reason():
+		return "repair the node's unlock_command or its source before the node restarts; if its new output is intended, an administrator can run: cairn node rebind " + c.Resource.Name
 	case cairn.LoopDomain.Reason():
 		return "fix the cause, such as the password file of [smb.domain] or the node's clock; the node keeps trying"
 	}

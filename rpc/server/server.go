@@ -187,6 +187,8 @@ type Config struct {
 	Limiter Limiter
 	// TestAlert sends a test message. May be nil.
 	TestAlert func(context.Context, *cairn.Alert) error
+	// CheckUnlock makes a node run its unlock command. If it is nil, the cluster cannot be locked.
+	CheckUnlock func(context.Context, cairn.NodeID, *peerv1.CheckUnlockRequest) (*peerv1.CheckUnlockResponse, error)
 	// LastKnown returns the newest state that the node can derive without a leader. May be nil.
 	LastKnown func() (*fsm.View, Status, error)
 	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.

@@ -29,14 +29,20 @@ change. Events and the audit log name the caller root:NODE.`,
 	}, nil, func(ctx context.Context, cfg node.Config, _ []string) error { return a.createAdmin(ctx, cfg, in) })
 	cmd.Flags().StringVar(&in.name, "name", "", "name of the user (default: admin-NODE)")
 	in.addFileFlags(cmd)
-	cmd.PreRunE = func(cmd *cobra.Command, _ []string) error {
-		config := cmd.Flag("config").Value
-		return config.Set(cmp.Or(config.String(), a.machine.configPath))
-	}
+	cmd.PreRunE = a.useDefaultServerConfig
 	return cmd
 }
 
+func (a *App) useDefaultServerConfig(cmd *cobra.Command, _ []string) error {
+	config := cmd.Flag("config").Value
+	return config.Set(cmp.Or(config.String(), a.machine.configPath))
+}
+
 func (a *App) createAdmin(ctx context.Context, cfg node.Config, in userOptions) error {
+	cfg, err := a.unlockDataDir(ctx, cfg)
+	if err != nil {
+		return err
+	}
 	name, local, err := node.LocalRootConfig(cfg)
 	if err != nil {
 		return err

@@ -71,6 +71,9 @@ func (a *App) writeClusterBackup(ctx context.Context, cfg node.Config, in *clust
 	if err != nil {
 		return err
 	}
+	if cfg, err = a.unlockDataDir(ctx, cfg); err != nil {
+		return err
+	}
 	data, err := node.FetchBackup(ctx, cfg)
 	if err != nil {
 		return err

@@ -29,6 +29,9 @@ if a lost node responds, if the cluster has a leader, or if another node has a n
 node from a partitioned one: power off the lost nodes first, and never start them again with their old data directories.
 --dry-run only shows what would be lost.`,
 	}, nil, func(ctx context.Context, cfg node.Config, path string, _ []string) (err error) {
+		if cfg, err = a.unlockDataDir(ctx, cfg); err != nil {
+			return err
+		}
 		recovery, err := node.OpenRecovery(cfg)
 		if errors.Is(err, cairn.ErrInUse) {
 			return fmt.Errorf("%w; stop the server of this node first", err)

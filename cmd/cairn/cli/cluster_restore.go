@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -57,6 +56,7 @@ The cluster changes nothing in its repositories until you run cairn cluster conf
 		return a.restoreCluster(cmd.Context(), o, args[0])
 	}
 	o.addMachineFlags(cmd)
+	o.addUnlockFlag(cmd)
 	set := cmd.Flags()
 	set.StringVar(&o.node, "node", "", "the `NODE` of the backup that this machine becomes (default: name in the configuration, or the host name)")
 	o.addStateFlags(cmd)
@@ -98,6 +98,9 @@ func (a *App) restoreCluster(ctx context.Context, o *restoreOptions, source stri
 	if err := a.becomeMember(s, func() error { return restore.Run(ctx, false) }); err != nil {
 		return err
 	}
+	if s.config, err = s.config.Unlock(ctx, nil); err != nil {
+		return err
+	}
 	return a.finishRestore(ctx, s, restore)
 }
 
@@ -121,6 +124,11 @@ func (a *App) planRestore(ctx context.Context, o *restoreOptions, s *setup, sour
 	if !slices.Contains(restore.Nodes(), o.node) {
 		return nil, nil, &messageError{fmt.Sprintf("node %s: is not in the backup; pass --node with one of: %s", o.node, strings.Join(restore.Nodes(), ", ")), cairn.ErrNotFound}
 	}
+	if restore.Backup.View().ClusterLock().RequestedAt != 0 {
+		if restore.UnlockSecret, err = s.config.UnlockSecret(ctx); err != nil {
+			return nil, nil, err
+		}
+	}
 	view, savedAt := restore.Backup.View(), time.Unix(0, restore.Backup.At)
 	if o.isRebuild {
 		lines, err = planRebuild(ctx, s.config, restore, o.cache)
@@ -137,11 +145,7 @@ func (a *App) planRestore(ctx context.Context, o *restoreOptions, s *setup, sour
 	if err != nil {
 		return nil, nil, err
 	}
-	return restore, lines, restore.Run(ctx, true)
-}
-
-func restoredAdminConfigPath(dataDir string) string {
-	return filepath.Join(filepath.Dir(dataDir), "cairn-restored.toml")
+	return restore, lines, s.explainMissingUnlockCommand(restore.Run(ctx, true))
 }
 
 // finishRestore writes the administrator's file, starts the node if requested, and prints the next steps.
@@ -150,12 +154,15 @@ func (a *App) finishRestore(ctx context.Context, s *setup, restore *cluster.Rest
 	if err != nil {
 		return err
 	}
-	out := restoredAdminConfigPath(s.config.DataDir)
+	out := node.RestoredAdminConfigPath(s.config.DataDir)
 	if err := writeSecret(out, bundle); err != nil {
 		return err
 	}
 	if err := a.startFirstNode(ctx, s, out); err != nil {
 		return err
+	}
+	if restore.UnlockSecret != nil {
+		a.notef("warning: the lock does not cover %s, which has an administrator's key; move it to another machine", out)
 	}
 	for _, other := range restore.Nodes() {
 		if other != restore.Node {

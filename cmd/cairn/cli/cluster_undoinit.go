@@ -3,6 +3,7 @@ package cli
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -23,7 +24,9 @@ func (a *App) newClusterUndoInitCmd() *cobra.Command {
 node, a share or a volume, or if a pool has data. It moves the cluster's keys and state into a new directory below the data
 directory, releases the empty pools, and keeps the configuration file. You can repeat an interrupted command.`,
 		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE:              func(*cobra.Command, []string) error { return a.undoInit(cmp.Or(path, a.machine.configPath)) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.undoInit(cmd.Context(), cmp.Or(path, a.machine.configPath))
+		},
 	}
 	cmd.Flags().StringVar(&path, "config", "", "the server's configuration `FILE` (default: "+packagedConfig+")")
 	return cmd
@@ -36,11 +39,14 @@ func (a *App) undoInitCommand(config string) string {
 	return "cairn cluster undo-init --config " + shellQuote(config)
 }
 
-func (a *App) undoInit(path string) error {
+func (a *App) undoInit(ctx context.Context, path string) error {
 	if path == "" {
 		return usagef("--config is missing; give the server's configuration file")
 	}
 	config, err := loadServerConfig(path)
+	if err == nil {
+		config, err = a.unlockDataDir(ctx, config)
+	}
 	if err != nil {
 		return err
 	}
@@ -50,7 +56,7 @@ func (a *App) undoInit(path string) error {
 	}
 	// Root's commands would go on using the administrator of the former cluster.
 	removeAdminFile := func(bundle []byte) error {
-		file := defaultAdminConfigPath(config.DataDir)
+		file := node.DefaultAdminConfigPath(config.DataDir)
 		if text, err := os.ReadFile(file); err != nil || !bytes.Equal(text, bundle) {
 			return nil
 		}

@@ -72,9 +72,9 @@ func (r *runner) close() error { return r.client.Close() }
 func (a *App) loadClientConfig(f *flags) (client.Config, error) {
 	path, err := a.clientConfigPath(f)
 	if err != nil || isMissing(path) {
-		if local, ok := a.findLocalRootConfig(f); ok {
+		if local, ok, err := a.findLocalRootConfig(f); ok || err != nil {
 			local.Project = f.project
-			return local, nil
+			return local, err
 		}
 	}
 	if err != nil {

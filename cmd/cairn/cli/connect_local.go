@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"io/fs"
 	"os"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 	"github.com/cairn-storage/cairn/rpc/client"
 )
@@ -24,11 +26,11 @@ func (a *App) findFirstAdminConfig() string {
 	if err != nil {
 		return ""
 	}
-	path := defaultAdminConfigPath(config.DataDir)
+	path := node.DefaultAdminConfigPath(config.DataDir)
 	if isMissing(path) {
-		path = restoredAdminConfigPath(config.DataDir)
+		path = node.RestoredAdminConfigPath(config.DataDir)
 	}
-	if _, err := node.AdminConfig(config); err != nil || isMissing(path) {
+	if !identity.HasAdmin(config.DataDir) || isMissing(path) {
 		return ""
 	}
 	return path
@@ -36,16 +38,20 @@ func (a *App) findFirstAdminConfig() string {
 
 // findLocalRootConfig returns a configuration that reads through this machine's server, if the
 // caller can read the node's key and has not named a client configuration.
-func (a *App) findLocalRootConfig(f *flags) (_ client.Config, ok bool) {
+func (a *App) findLocalRootConfig(f *flags) (_ client.Config, ok bool, _ error) {
 	if f.config != "" || a.Getenv("CAIRN_CONFIG") != "" {
-		return client.Config{}, false
+		return client.Config{}, false, nil
 	}
 	config, err := node.LoadConfig(a.machine.configPath)
 	if err != nil {
-		return client.Config{}, false
+		return client.Config{}, false, nil
+	}
+	// A prompt would also appear during shell completion. The command has its own deadline.
+	if config, err = a.unlockWith(context.Background(), config, false); err != nil {
+		return client.Config{}, false, err
 	}
 	_, local, err := node.LocalRootConfig(config)
-	return local, err == nil
+	return local, err == nil, nil
 }
 
 // isLocalRoot reports whether a configuration comes from findLocalRootConfig.

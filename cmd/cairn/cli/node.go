@@ -67,7 +67,8 @@ var nodeArg = arg{"NODE", completeNodes}
 
 func (a *App) newNodeCmd() *cobra.Command {
 	return a.newParentCommand("node", "Nodes of the cluster",
-		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeMaintenanceCmd(), a.newNodeRetireCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd())
+		a.newNodeTokenCmd(), a.newNodeJoinCmd(), a.newNodeListCmd(), a.newNodeShowCmd(), a.newNodeDrainCmd(), a.newNodeMaintenanceCmd(), a.newNodeRetireCmd(), a.newNodeLeaveCmd(), a.newNodeRemoveCmd(), a.newNodeOkToStopCmd(),
+		a.newNodeUnlockCmd(), a.newNodeRebindCmd())
 }
 
 func (a *App) newNodeListCmd() *cobra.Command {

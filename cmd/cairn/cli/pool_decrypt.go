@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 
 	"github.com/spf13/cobra"
@@ -29,7 +28,7 @@ location of a repository, with a state that was saved while the volume existed.`
 	}, []arg{{name: "REPLICA"}, {name: "FILE"}}, func(ctx context.Context, cfg node.Config, _ string, args []string) error {
 		job := node.Decryption{Replica: args[0], File: args[1], OpenKey: func(id cairn.VolumeKeyID) ([]byte, error) {
 			if savedState == "" {
-				return openKeyInDataDir(cfg.DataDir, id)
+				return a.openKeyInDataDir(ctx, cfg, id)
 			}
 			return a.openKeyInSavedState(ctx, &o, savedState, id)
 		}}
@@ -50,8 +49,12 @@ location of a repository, with a state that was saved while the volume existed.`
 	return cmd
 }
 
-func openKeyInDataDir(dataDir string, id cairn.VolumeKeyID) ([]byte, error) {
-	state, err := cluster.NewRecovery(dataDir, slog.New(slog.DiscardHandler))
+func (a *App) openKeyInDataDir(ctx context.Context, config node.Config, id cairn.VolumeKeyID) ([]byte, error) {
+	config, err := a.unlockDataDir(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	state, err := node.OpenRecovery(config)
 	if errors.Is(err, cairn.ErrInUse) {
 		return nil, err
 	} else if err != nil {

@@ -146,12 +146,6 @@ and 50 volumes; cairn quota set --defaults changes it.`,
 	return cmd
 }
 
-// defaultAdminConfigPath returns the path where cluster init writes the first administrator's
-// configuration if --out is not set.
-func defaultAdminConfigPath(dataDir string) string {
-	return filepath.Join(filepath.Dir(filepath.Clean(dataDir)), "cairn-admin.toml")
-}
-
 func executablePath() (string, error) {
 	path, err := os.Executable()
 	if err != nil {

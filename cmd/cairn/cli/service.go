@@ -51,6 +51,10 @@ func (a *App) startService(ctx context.Context, config node.Config, isWitness bo
 	if _, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "systemctl", Args: []string{"enable", "--now", "--quiet", unit + ".service"}}); err != nil {
 		return fmt.Errorf("this machine is a member, but its server does not start: %w; see: journalctl -u %s", err, unit)
 	}
+	config, err := config.Unlock(ctx, nil)
+	if err != nil {
+		return err
+	}
 	name, local, err := node.LocalRootConfig(config)
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cmd/cairn/doctor"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/newpool"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
@@ -48,6 +49,7 @@ command.`
 // setupOptions holds the flags that cluster init and node join share.
 type setupOptions struct {
 	config, nodeName, address, poolPath string
+	unlockCommand                       string
 	start, isWitness                    bool
 }
 
@@ -62,6 +64,18 @@ func (o *setupOptions) addMachineFlags(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&o.address, "address", "", "`IP` address at which other nodes and clients reach this node")
 	cmd.Flags().StringVar(&o.poolPath, "pool-path", "", "`DIR` for the data of shares and volumes (default: /srv/cairn-pool)")
 	cmd.Flags().BoolVar(&o.start, "start", false, "enable and start the packaged service, and wait until it serves")
+}
+
+func (o *setupOptions) addUnlockFlag(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.unlockCommand, "unlock-command", "", "shell `COMMAND` that prints this node's secret; a locked cluster needs it")
+}
+
+// explainMissingUnlockCommand names the flag if the command writes the configuration itself.
+func (s *setup) explainMissingUnlockCommand(err error) error {
+	if s.text != nil && errors.Is(err, identity.ErrNoUnlockCommand) {
+		return preconditionf("the cluster is locked; repeat the command with --unlock-command, which prints this machine's secret")
+	}
+	return err
 }
 
 // setup is the configuration with which a machine becomes a member.
@@ -139,6 +153,8 @@ func (o setupOptions) checkAgreesWith(config node.Config, path string) error {
 		flag = "--address"
 	case o.poolPath != "" && !slices.ContainsFunc(append([]node.PoolConfig{{Path: config.FirstPool}}, config.Pools...), hasPath):
 		flag = "--pool-path"
+	case o.unlockCommand != "" && o.unlockCommand != config.UnlockCommand:
+		flag = "--unlock-command"
 	default:
 		return nil
 	}
@@ -172,7 +188,10 @@ func (a *App) chooseConfig(ctx context.Context, s *setup, o setupOptions, peers 
 	} else if err != nil || address.IsUnspecified() {
 		return usagef("--address %q: want an IP address of this machine without a port, such as 10.0.0.1", o.address)
 	}
-	if s.text, err = a.newConfigText(s.name, address, o); err != nil {
+	if s.text, err = a.newConfigText(s.name, address, o); err == nil && o.unlockCommand != "" {
+		s.text, err = node.WithUnlockCommand(s.text, o.unlockCommand)
+	}
+	if err != nil {
 		return err
 	}
 	if err := cairn.CheckName("node", s.name); err != nil {

@@ -32,6 +32,7 @@ serves no client, and needs no root. A cluster has one witness: when the new one
 		RunE: func(cmd *cobra.Command, args []string) error { return a.joinCluster(cmd.Context(), o, args[0]) },
 	}
 	o.addFlags(cmd)
+	o.addUnlockFlag(cmd)
 	cmd.Flags().BoolVar(&o.isWitness, "witness", false, "join as the cluster's witness, which only votes")
 	return cmd
 }
@@ -67,7 +68,7 @@ func (a *App) joinCluster(ctx context.Context, o setupOptions, token string) err
 		if errors.Is(err, node.ErrOwnCluster) {
 			return &messageError{"this machine has a cluster of its own, from cairn cluster init; if that was a mistake, undo it, and then repeat the join: " + a.undoInitCommand(s.path), cairn.ErrExists}
 		}
-		return err
+		return s.explainMissingUnlockCommand(err)
 	})
 	if err != nil {
 		return err
@@ -116,7 +117,7 @@ func (a *App) initCluster(ctx context.Context, o initOptions) error {
 		return err
 	}
 	s.config.Name = s.name
-	o.out = cmp.Or(o.out, defaultAdminConfigPath(s.config.DataDir))
+	o.out = cmp.Or(o.out, node.DefaultAdminConfigPath(s.config.DataDir))
 	if err := a.becomeMember(s, func() error { return createCluster(s, o) }); err != nil {
 		return err
 	}

@@ -166,7 +166,7 @@ func TestJoinAfterMistakenInit(t *testing.T) {
 	m.expect(exitOK, "wrote", "cluster", "init")
 	m.expect(exitConflict, "repeat the join: cairn cluster undo-init\n", "node", "join", token)
 	m.expect(exitOK, "can now join", "cluster", "undo-init")
-	if keys, _ := filepath.Glob(filepath.Join(m.dataDir, "undone-*", "identity")); len(keys) != 1 || !isMissing(defaultAdminConfigPath(m.dataDir)) {
+	if keys, _ := filepath.Glob(filepath.Join(m.dataDir, "undone-*", "identity")); len(keys) != 1 || !isMissing(node.DefaultAdminConfigPath(m.dataDir)) {
 		t.Errorf("the keys are in %v, or the administrator's file remains", keys)
 	}
 	m.expect(exitOK, "now a member", "node", "join", token)

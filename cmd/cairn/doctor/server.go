@@ -25,7 +25,7 @@ import (
 // Server returns checks of everything that a server with this configuration needs on this machine.
 func Server(config node.Config) []Check {
 	checks := []Check{
-		{"data directory", func(context.Context) Finding { return checkDataDir(config) }},
+		{"data directory", func(ctx context.Context) Finding { return checkDataDir(ctx, config) }},
 		{"certificate", func(context.Context) Finding { return checkCertificate(config.HTTPS) }},
 	}
 	config, _ = config.WithClusterProtocols() // The server replaces a damaged copy.
@@ -57,7 +57,7 @@ func Server(config node.Config) []Check {
 	return slices.Concat(checks, optionalChecks(config), portChecks(config))
 }
 
-func checkDataDir(config node.Config) Finding {
+func checkDataDir(ctx context.Context, config node.Config) Finding {
 	switch info, err := os.Stat(config.DataDir); {
 	case errors.Is(err, fs.ErrNotExist):
 		return adviceFinding("%s does not exist; cairn cluster init or cairn node join creates it", config.DataDir)
@@ -69,7 +69,11 @@ func checkDataDir(config node.Config) Finding {
 	if err := unix.Access(config.DataDir, unix.W_OK); errors.Is(err, unix.EROFS) {
 		return problemFinding("data_dir %s: %v; mount it for writing", config.DataDir, err)
 	}
-	id, err := cluster.LoadIdentity(config.DataDir)
+	config, err := config.Unlock(ctx, nil)
+	if err != nil {
+		return problemFinding("%s; the server's next start will wait for that command, or for cairn node unlock", errorTextWithoutSentinel(err))
+	}
+	id, err := config.OpenIdentity()
 	switch {
 	case errors.Is(err, cairn.ErrNotFound):
 		return adviceFinding("%s does not belong to a cluster yet; create one with cairn cluster init, or join one with cairn node join", config.DataDir)
@@ -193,7 +197,7 @@ func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
 	if err := unix.Access(pool.Path, unix.W_OK); err != nil {
 		return problemFinding("pool %q: cannot write to %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 	}
-	if id, err := cluster.LoadIdentity(config.DataDir); err == nil {
+	if id, err := cluster.DescribeIdentity(config.DataDir); err == nil {
 		err := pooldir.Check(pool.Path, cairn.MakePoolID(id.Node, pool.Name))
 		if err != nil && (used || !errors.Is(err, pooldir.ErrNoMark)) {
 			return problemFinding("pool %q: %s: %s", pool.Name, pool.Path, errorTextWithoutSentinel(err))

@@ -17,6 +17,7 @@ import (
 	"github.com/pelletier/go-toml/v2"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/rpc/client"
 )
@@ -33,13 +34,17 @@ type Config struct {
 	Advertise string            `toml:"advertise"`
 	Zone      string            `toml:"zone"`
 	Labels    map[string]string `toml:"labels"`
-	Log       LogConfig         `toml:"log"`
+	// UnlockCommand prints the secret that opens a locked data directory.
+	UnlockCommand string    `toml:"unlock_command"`
+	Log           LogConfig `toml:"log"`
 	ClientsConfig
 	Replication ReplicationConfig `toml:"replication"`
 	Scrub       ScrubConfig       `toml:"scrub"`
 	Pools       []PoolConfig      `toml:"pool"`
 	OutsideConfig
 	FirstConfig
+
+	key identity.Key // set by Unlock
 }
 
 // OutsideConfig lists the external destinations of backups and events by name. It is embedded in

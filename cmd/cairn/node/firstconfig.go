@@ -81,7 +81,7 @@ first_protocols = ["nbd"]
 // CheckFormerPools rejects a first configuration that lacks a pool from the file of the node that
 // has just rejoined. The pool would seem lost, and the operator would be advised to replace it.
 func CheckFormerPools(config Config) error {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	id, err := cluster.DescribeIdentity(config.DataDir)
 	if err != nil {
 		return err
 	}
@@ -109,7 +109,7 @@ func checkFormerPools(config Config, former []cairn.Pool) error {
 // not start with it. node is empty for a node that has no ID yet. Other problems of a pool are left
 // to the server: its disk may be mounted later.
 func checkPoolOwners(config Config, node cairn.NodeID) error {
-	if _, err := cluster.LoadIdentity(config.DataDir); !errors.Is(err, cairn.ErrNotFound) {
+	if _, err := cluster.DescribeIdentity(config.DataDir); !errors.Is(err, cairn.ErrNotFound) {
 		return nil // The caller reports the used data directory, which is the real mistake.
 	}
 	for _, pool := range config.withFirstPool().Pools {

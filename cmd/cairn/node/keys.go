@@ -70,6 +70,8 @@ func topLevelKeyDocs() section {
 			description: "`listen` addresses of other nodes to contact when no known node responds, for example after all of them got new addresses."},
 		{name: "zone", example: `"rack-1"`,
 			description: "Failure domain of the node, such as a rack or a room. `--zone` chooses one for a replica."},
+		{name: "unlock_command", format: "a shell command in quotes", example: `"clevis decrypt < /etc/cairn/unlock.jwe"`,
+			description: "Shell command that prints the secret which opens the data directory after `cairn cluster lock`: always the same 16 to 4096 bytes, within 20 s."},
 		{name: "first_pool", format: "an absolute path in quotes", example: `"/srv/cairn-pool"`,
 			description: "Directory of the pool `data`, which a new node adds as `cairn pool add` would. `cairn pool remove` removes it for good."},
 		{name: "first_protocols", example: `["nbd"]`,

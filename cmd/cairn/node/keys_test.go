@@ -34,6 +34,9 @@ func collectKeyPaths(prefix string, kind reflect.Type) map[string]bool {
 	all := map[string]bool{}
 	for i := range kind.NumField() {
 		field := kind.Field(i)
+		if !field.IsExported() {
+			continue
+		}
 		path, inner := strings.TrimPrefix(prefix+"."+field.Tag.Get("toml"), "."), field.Type
 		if field.Anonymous {
 			path = prefix

@@ -5,7 +5,6 @@ import (
 	"encoding/pem"
 	"fmt"
 
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/server"
@@ -14,7 +13,7 @@ import (
 // LocalRootConfig returns the node's name, and a configuration that connects to the local server
 // with the node's own certificate. It may read and create users, and must not be stored.
 func LocalRootConfig(config Config) (name string, _ client.Config, _ error) {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	id, err := config.OpenIdentity()
 	if err != nil {
 		return "", client.Config{}, err
 	}

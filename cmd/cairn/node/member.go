@@ -53,7 +53,7 @@ func isInterruptedClusterInit(config Config, clusterName string, timeoutScale in
 
 // IsFounder reports whether `cairn cluster init` created the data directory with these parameters.
 func IsFounder(config Config, clusterName string, timeoutScale int) bool {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	id, err := cluster.DescribeIdentity(config.DataDir)
 	return err == nil && id.Founder != nil && id.Name == config.Name && id.Cluster.Name == clusterName && id.Patience == timeoutScale
 }
 
@@ -83,7 +83,7 @@ func join(ctx context.Context, config Config, text string, isWitness bool) error
 	if err != nil {
 		return err
 	}
-	if id, err := cluster.LoadIdentity(config.DataDir); err == nil && id.Founder != nil && id.Cluster.ID != token.Cluster {
+	if id, err := cluster.DescribeIdentity(config.DataDir); err == nil && id.Founder != nil && id.Cluster.ID != token.Cluster {
 		return fmt.Errorf("data directory %s: %w", config.DataDir, ErrOwnCluster)
 	}
 	if config.Name != "" && token.Name != "" && config.Name != token.Name {
@@ -92,11 +92,16 @@ func join(ctx context.Context, config Config, text string, isWitness bool) error
 	if err := checkPoolOwners(config, token.Node); err != nil {
 		return err
 	}
-	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Name: config.Name, Hosts: config.Hosts(), IsWitness: isWitness})
+	secret, err := config.UnlockSecret(ctx)
+	if err != nil {
+		return err
+	}
+	_, err = cluster.Join(ctx, cluster.JoinConfig{DataDir: config.DataDir, Token: text, Name: config.Name, Hosts: config.Hosts(), IsWitness: isWitness, UnlockSecret: secret})
 	if !errors.Is(err, cairn.ErrExists) {
 		return err
 	}
-	id, loadErr := cluster.LoadIdentity(config.DataDir)
+	config, _ = config.Unlock(ctx, nil) // Without its key, the directory counts as that of another node.
+	id, loadErr := config.OpenIdentity()
 	switch {
 	case loadErr == nil && id.Cluster.ID == token.Cluster && (isWitness != id.IsWitness || isWitness && id.Node != token.Node):
 		return fmt.Errorf("data directory %s: belongs to node %s; if that is the witness or has left the cluster, stop its server, delete the directory, and join again: %w", config.DataDir, id.Name, cairn.ErrExists)
@@ -114,12 +119,12 @@ func join(ctx context.Context, config Config, text string, isWitness bool) error
 // OpenRecovery opens the data directory of a stopped server in order to recover from the loss of
 // other nodes.
 func OpenRecovery(config Config) (*cluster.Recovery, error) {
-	return cluster.NewRecovery(config.DataDir, slog.New(slog.DiscardHandler))
+	return cluster.NewRecoveryWithKey(config.DataDir, config.key, slog.New(slog.DiscardHandler))
 }
 
 // FetchBackup requests a backup of the cluster's state from the local server.
 func FetchBackup(ctx context.Context, config Config) ([]byte, error) {
-	return cluster.FetchBackup(ctx, config.DataDir, config.advertisedAddress(config.Listen))
+	return cluster.FetchBackupWithKey(ctx, config.DataDir, config.key, config.advertisedAddress(config.Listen))
 }
 
 // Restore prepares to restore a cluster from a backup, with this machine as the node called name.
@@ -133,7 +138,7 @@ func Restore(config Config, backup *cluster.Backup, name string, now time.Time) 
 
 // Joined reports whether the data directory contains a node identity.
 func Joined(config Config) (bool, error) {
-	_, err := cluster.LoadIdentity(config.DataDir)
+	_, err := cluster.DescribeIdentity(config.DataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
 		return false, nil
 	}
@@ -143,7 +148,7 @@ func Joined(config Config) (bool, error) {
 // AdminConfig returns the client configuration of the first administrator. Only the node that
 // created the cluster has it.
 func AdminConfig(config Config) ([]byte, error) {
-	admin, err := identity.LoadAdmin(config.DataDir)
+	admin, err := identity.OpenAdmin(config.DataDir, config.key)
 	if err != nil {
 		return nil, err
 	}

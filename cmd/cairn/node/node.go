@@ -30,6 +30,7 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/nodepools"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/unlock"
 	"github.com/cairn-storage/cairn/console"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/samba"
@@ -82,6 +83,7 @@ type Node struct {
 	webhooks     []*webhook.Sender
 	alerts       *alerts.Service
 	failover     *leader.Leader
+	lock         *unlock.Service
 	grpc         *grpc.Server
 	http         *http.Server
 	httpListener net.Listener // listener of the HTTP server
@@ -108,7 +110,10 @@ type reloadState struct {
 
 // Open creates a server and binds its API and HTTP ports. Nothing is served until Serve is called.
 func Open(ctx context.Context, config Config, drivers map[string]OpenPool, logger *slog.Logger) (_ *Node, err error) {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	if config, err = config.Unlock(ctx, nil); err != nil {
+		return nil, err
+	}
+	id, err := config.OpenIdentity()
 	if err != nil {
 		return nil, err
 	}
@@ -159,7 +164,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 		return err
 	}
 	n.core, err = assembly.Open(ctx, assembly.Config{Pools: n.pools.Current, Loops: &n.loops, Logger: n.logger, Patience: patience, Cluster: cluster.Config{
-		DataDir: config.DataDir, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
+		DataDir: config.DataDir, Key: config.key, Listener: admission.LimitAPIListener(listener), Advertise: config.advertisedAddress(config.Listen), Seeds: config.Seeds, Hosts: config.Hosts(),
 		Gossip: cluster.GossipPort{Bind: config.gossipBindAddress(), Advertise: config.advertisedAddress(config.Gossip)}, LimitListener: admission.LimitAPIListener,
 		Duties: []func(context.Context){n.saveStateOnSchedule}, Refused: newRejectedCertAuditor(n.audit.Write), Logger: admission.NewRateLimitedLogger(n.logger, "cluster"),
 	}})
@@ -168,6 +173,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 	}
 	n.member, n.free = n.core.Member, n.core.Free
 	n.recordRun()
+	n.openLockService()
 	return nil
 }
 
@@ -234,7 +240,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 		return n.console.CreateLogin(console.Person{User: user, Serial: serial})
 	}
 	config.Limiter, config.Interceptors = limits, []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)}
-	config.TestAlert, config.LastKnown = n.testAlert, n.lastKnownState
+	config.TestAlert, config.LastKnown, config.CheckUnlock = n.testAlert, n.lastKnownState, n.checkUnlock
 	config.Audit, config.Trace, config.Logger, config.Registry = n.audit.Write, n.traces.Call, admission.NewRateLimitedLogger(n.logger, "api"), registry
 	api := server.New(config)
 	if n.alerts, err = n.newAlertService(api); err != nil {
@@ -259,6 +265,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterFileServiceServer(n.grpc, snapshotFiles)
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConfigServiceServer(n.grpc, configService{node: n})
+	peerv1.RegisterLockServiceServer(n.grpc, n.lock)
 	n.connections = n.newConnectionTracker()
 	peerv1.RegisterConnectionServiceServer(n.grpc, connectionService{node: n})
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})
@@ -302,6 +309,7 @@ func (n *Node) Serve(ctx context.Context) error {
 	})
 	group.Go(func() error { n.gateway.Run(serving); return nil })
 	group.Go(func() error { n.connections.Run(serving); return nil })
+	group.Go(func() error { n.lock.Run(serving); return nil })
 	group.Go(func() error { n.alerts.Run(serving); return nil })
 	group.Go(func() error { n.recordUsageHistory(serving); return nil })
 	group.Go(func() error { n.newAddressChecker().Run(serving); return nil })

@@ -87,7 +87,7 @@ func visitOfflinePools(ctx context.Context, config Config, open map[string]OpenP
 // openOffline opens an existing pool. Without the node's identity, it trusts the ownership tag.
 func openOffline(ctx context.Context, dataDir string, c PoolConfig, open OpenPool) (drivers.Pool, error) {
 	logger := slog.New(slog.DiscardHandler)
-	if id, err := cluster.LoadIdentity(dataDir); err == nil {
+	if id, err := cluster.DescribeIdentity(dataDir); err == nil {
 		return open(ctx, cairn.MakePoolID(id.Node, c.Name), c, true, logger)
 	}
 	pool, err := open(ctx, cairn.MakePoolID("unknown", c.Name), c, true, logger)

@@ -43,7 +43,7 @@ func writeRedactedConfig(out *strings.Builder, path, displayPath string, v refle
 		for i := range v.NumField() {
 			if key := v.Type().Field(i).Tag.Get("toml"); key != "" {
 				writeRedactedConfig(out, strings.TrimPrefix(path+"."+key, "."), strings.TrimPrefix(displayPath+"."+key, "."), v.Field(i))
-			} else {
+			} else if v.Type().Field(i).Anonymous {
 				writeRedactedConfig(out, path, displayPath, v.Field(i)) // An embedded struct adds nothing to the path.
 			}
 		}

@@ -9,7 +9,7 @@ import (
 
 // reloadable lists the keys that a running server applies on reload. All others need a restart.
 var reloadable = []string{
-	"log.level", "https.names", "https.certificate", "https.key", "zone", "labels", "pool.reserved_percent", "pool.over_subscription_percent",
+	"log.level", "https.names", "https.certificate", "https.key", "zone", "labels", "unlock_command", "pool.reserved_percent", "pool.over_subscription_percent",
 }
 
 // Reload applies the reloadable keys of a new configuration and rereads the certificate files. It
@@ -31,6 +31,7 @@ func (n *Node) Reload(next Config) {
 	}
 	merged := *before
 	merged.Log.Level, merged.Zone, merged.Labels = next.Log.Level, next.Zone, next.Labels
+	merged.UnlockCommand = next.UnlockCommand
 	merged.HTTPS.Names, merged.HTTPS.Certificate, merged.HTTPS.Key = next.HTTPS.Names, next.HTTPS.Certificate, next.HTTPS.Key
 	merged.Pools = slices.Clone(before.Pools)
 	for i := range merged.Pools {
@@ -45,6 +46,7 @@ func (n *Node) Reload(next Config) {
 		n.level.Set(level)
 	}
 	n.requestNodeRepublish()
+	n.lock.CheckSoon()
 	if len(needRestart) > 0 {
 		n.logger.Warn("configuration was reloaded; some changes need a restart", "changed", strings.Join(applied, ", "), "need_restart", strings.Join(needRestart, ", "))
 		return
@@ -73,6 +75,9 @@ func changedConfigKeys(prefix string, a, b reflect.Value) (keys []string) {
 		return []string{prefix}
 	}
 	for i := range a.NumField() {
+		if !a.Type().Field(i).IsExported() {
+			continue
+		}
 		if a.Type().Field(i).Anonymous {
 			keys = append(keys, changedConfigKeys(prefix, a.Field(i), b.Field(i))...)
 			continue

@@ -28,6 +28,12 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	}
 	level := new(slog.LevelVar)
 	logger := supervisor.newLogger(config.Log, out, level)
+	command := newCommandReader(config, read)
+	key, err := supervisor.waitForKey(ctx, config.DataDir, command, logger)
+	if errors.Is(err, context.Canceled) {
+		return nil
+	}
+	config.key = key // Open explains a lock that cannot be read.
 	n, err := Open(ctx, config, drivers, logger)
 	if err != nil {
 		return err
@@ -36,7 +42,7 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 	if flusherErr != nil && os.Geteuid() == 0 {
 		logger.Warn("cannot run as an I/O flusher", "error", flusherErr)
 	}
-	n.level = level
+	n.level, n.lock.Command = level, command
 	ctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
 	defer background.Wait()

@@ -25,7 +25,7 @@ var ErrOwnCluster = fmt.Errorf("this machine has created a cluster of its own: %
 //
 // The identity moves last, so that an interrupted call can be repeated.
 func UndoInit(config Config, configPath string, confirmed func(admin []byte) error) (saved string, err error) {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	id, err := cluster.DescribeIdentity(config.DataDir)
 	if err != nil {
 		return "", err
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	"github.com/cairn-storage/cairn/rpc/server"
 )
 
@@ -31,7 +32,7 @@ gossip = %q
 // IsWitness reports whether the data directory belongs to a witness. The commands that use the
 // directory report one that cannot be read.
 func IsWitness(config Config) bool {
-	id, err := cluster.LoadIdentity(config.DataDir)
+	id, err := cluster.DescribeIdentity(config.DataDir)
 	return err == nil && id.IsWitness
 }
 
@@ -39,7 +40,8 @@ func IsWitness(config Config) bool {
 func (c Config) CheckForWitness() error {
 	used := Config{
 		DataDir: c.DataDir, Name: c.Name, Listen: c.Listen, Gossip: c.Gossip, HTTP: c.HTTP, Seeds: c.Seeds, Advertise: c.Advertise, Zone: c.Zone, Labels: c.Labels,
-		Log: LogConfig{Level: c.Log.Level, Format: c.Log.Format, Audit: c.Log.Audit},
+		UnlockCommand: c.UnlockCommand,
+		Log:           LogConfig{Level: c.Log.Level, Format: c.Log.Format, Audit: c.Log.Audit},
 	}
 	if keys := changedConfigKeys("", reflect.ValueOf(used), reflect.ValueOf(c)); len(keys) > 0 {
 		slices.Sort(keys)
@@ -62,6 +64,7 @@ func (n *Node) openWitness(ctx context.Context, patience int) error {
 	n.grpc = grpc.NewServer(api.Options(admission.WrapAPICredentials(n.member.ServerCredentials()))...)
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)
+	peerv1.RegisterLockServiceServer(n.grpc, n.lock)
 	return nil
 }
 
@@ -73,6 +76,7 @@ func (n *Node) serveWitness(ctx context.Context) error {
 	group, serving := errgroup.WithContext(serving)
 	group.Go(func() error { defer cancel(); n.handOverAtStop(ctx, serving); return nil })
 	group.Go(func() error { return serveGRPC(serving, n.grpc, n.member.APIListener()) })
+	group.Go(func() error { n.lock.Run(serving); return nil })
 	group.Go(func() error {
 		return n.core.RunWitness(serving, func() cairn.Node {
 			live := n.live.Load()

@@ -42,9 +42,10 @@ func (s *Server) KeepPublished(ctx context.Context, config node.Config, log *slo
 func (s *Server) Publish(ctx context.Context, config node.Config) error {
 	admin, err := s.readConfig(ctx, s.AdminSecret)
 	if errors.Is(err, cairn.ErrNotFound) {
+		config, unlockErr := config.Unlock(ctx, nil)
 		text, loadErr := node.AdminConfig(config)
 		if loadErr != nil {
-			return errors.Join(err, loadErr)
+			return errors.Join(err, unlockErr, loadErr)
 		}
 		return s.Secrets.CreateSecret(ctx, s.AdminSecret, secretKey, text)
 	}

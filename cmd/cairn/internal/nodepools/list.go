@@ -96,7 +96,7 @@ func (f File) readList() (listed []Spec, isComplete bool, _ error) {
 // records of its pools.
 func (f File) readInitialList() (listed []Spec, isComplete bool, _ error) {
 	var former []cairn.Pool
-	if id, err := cluster.LoadIdentity(f.DataDir); err == nil {
+	if id, err := cluster.DescribeIdentity(f.DataDir); err == nil {
 		former = id.Pools
 	} else if !errors.Is(err, cairn.ErrNotFound) {
 		return nil, false, err

@@ -858,6 +858,522 @@ func (x *NetworkLink) GetSecond() string {
 	return ""
 }
 
+// RecoveryKey opens the data directory of every node. The client creates it, so that no node learns
+// the passphrase, and must check that the passphrase opens it.
+type RecoveryKey struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An X25519 recipient of the age format, such as age1....
+	Public string `protobuf:"bytes,1,opt,name=public,proto3" json:"public,omitempty"`
+	// The matching identity, as an age file that is encrypted with the passphrase, in base64. At most
+	// 1024 bytes.
+	Sealed        string `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RecoveryKey) Reset() {
+	*x = RecoveryKey{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RecoveryKey) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RecoveryKey) ProtoMessage() {}
+
+func (x *RecoveryKey) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RecoveryKey.ProtoReflect.Descriptor instead.
+func (*RecoveryKey) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *RecoveryKey) GetPublic() string {
+	if x != nil {
+		return x.Public
+	}
+	return ""
+}
+
+func (x *RecoveryKey) GetSealed() string {
+	if x != nil {
+		return x.Sealed
+	}
+	return ""
+}
+
+// LockClusterRequest has the recovery key.
+type LockClusterRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The key that opens a node whose unlock command fails.
+	RecoveryKey   *RecoveryKey `protobuf:"bytes,2,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockClusterRequest) Reset() {
+	*x = LockClusterRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockClusterRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockClusterRequest) ProtoMessage() {}
+
+func (x *LockClusterRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockClusterRequest.ProtoReflect.Descriptor instead.
+func (*LockClusterRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *LockClusterRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *LockClusterRequest) GetRecoveryKey() *RecoveryKey {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return nil
+}
+
+// LockClusterResponse is empty. GetClusterLock shows when the nodes have finished.
+type LockClusterResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockClusterResponse) Reset() {
+	*x = LockClusterResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockClusterResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockClusterResponse) ProtoMessage() {}
+
+func (x *LockClusterResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockClusterResponse.ProtoReflect.Descriptor instead.
+func (*LockClusterResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+}
+
+// GetClusterLockRequest selects the details.
+type GetClusterLockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// If true, each node runs its unlock command, and lists the secrets that a lock does not cover.
+	Check         bool `protobuf:"varint,1,opt,name=check,proto3" json:"check,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetClusterLockRequest) Reset() {
+	*x = GetClusterLockRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetClusterLockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetClusterLockRequest) ProtoMessage() {}
+
+func (x *GetClusterLockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetClusterLockRequest.ProtoReflect.Descriptor instead.
+func (*GetClusterLockRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *GetClusterLockRequest) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
+}
+
+// GetClusterLockResponse describes the lock.
+type GetClusterLockResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// True once LockCluster has succeeded.
+	Locked bool `protobuf:"varint,1,opt,name=locked,proto3" json:"locked,omitempty"`
+	// Set if the cluster is locked.
+	RecoveryKey *RecoveryKey `protobuf:"bytes,2,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	// The members that are not lost, by name.
+	Nodes         []*NodeLock `protobuf:"bytes,3,rep,name=nodes,proto3" json:"nodes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetClusterLockResponse) Reset() {
+	*x = GetClusterLockResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetClusterLockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetClusterLockResponse) ProtoMessage() {}
+
+func (x *GetClusterLockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetClusterLockResponse.ProtoReflect.Descriptor instead.
+func (*GetClusterLockResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+}
+
+func (x *GetClusterLockResponse) GetLocked() bool {
+	if x != nil {
+		return x.Locked
+	}
+	return false
+}
+
+func (x *GetClusterLockResponse) GetRecoveryKey() *RecoveryKey {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return nil
+}
+
+func (x *GetClusterLockResponse) GetNodes() []*NodeLock {
+	if x != nil {
+		return x.Nodes
+	}
+	return nil
+}
+
+// NodeLock describes the lock of one node.
+type NodeLock struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name of the node.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// One of: not_locked, locked, old_passphrase (it has not stored the new recovery key yet).
+	State string `protobuf:"bytes,2,opt,name=state,proto3" json:"state,omitempty"`
+	// Why the node cannot lock, or could not start unattended; empty if no problem is known.
+	Problem string `protobuf:"bytes,3,opt,name=problem,proto3" json:"problem,omitempty"`
+	// With check: the secrets on the node's disks that a lock does not cover.
+	Unprotected   []string `protobuf:"bytes,4,rep,name=unprotected,proto3" json:"unprotected,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeLock) Reset() {
+	*x = NodeLock{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeLock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeLock) ProtoMessage() {}
+
+func (x *NodeLock) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeLock.ProtoReflect.Descriptor instead.
+func (*NodeLock) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+}
+
+func (x *NodeLock) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *NodeLock) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *NodeLock) GetProblem() string {
+	if x != nil {
+		return x.Problem
+	}
+	return ""
+}
+
+func (x *NodeLock) GetUnprotected() []string {
+	if x != nil {
+		return x.Unprotected
+	}
+	return nil
+}
+
+// ReplaceRecoveryKeyRequest has the new key.
+type ReplaceRecoveryKeyRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The key of the new passphrase.
+	RecoveryKey   *RecoveryKey `protobuf:"bytes,2,opt,name=recovery_key,json=recoveryKey,proto3" json:"recovery_key,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplaceRecoveryKeyRequest) Reset() {
+	*x = ReplaceRecoveryKeyRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplaceRecoveryKeyRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplaceRecoveryKeyRequest) ProtoMessage() {}
+
+func (x *ReplaceRecoveryKeyRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplaceRecoveryKeyRequest.ProtoReflect.Descriptor instead.
+func (*ReplaceRecoveryKeyRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *ReplaceRecoveryKeyRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ReplaceRecoveryKeyRequest) GetRecoveryKey() *RecoveryKey {
+	if x != nil {
+		return x.RecoveryKey
+	}
+	return nil
+}
+
+// ReplaceRecoveryKeyResponse is empty. GetClusterLock shows when the nodes have the key.
+type ReplaceRecoveryKeyResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ReplaceRecoveryKeyResponse) Reset() {
+	*x = ReplaceRecoveryKeyResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ReplaceRecoveryKeyResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ReplaceRecoveryKeyResponse) ProtoMessage() {}
+
+func (x *ReplaceRecoveryKeyResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ReplaceRecoveryKeyResponse.ProtoReflect.Descriptor instead.
+func (*ReplaceRecoveryKeyResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+}
+
+// RebindNodeRequest names the node.
+type RebindNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of a locked node that is up.
+	Node          string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RebindNodeRequest) Reset() {
+	*x = RebindNodeRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RebindNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RebindNodeRequest) ProtoMessage() {}
+
+func (x *RebindNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RebindNodeRequest.ProtoReflect.Descriptor instead.
+func (*RebindNodeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *RebindNodeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RebindNodeRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+// RebindNodeResponse is empty.
+type RebindNodeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RebindNodeResponse) Reset() {
+	*x = RebindNodeResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RebindNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RebindNodeResponse) ProtoMessage() {}
+
+func (x *RebindNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RebindNodeResponse.ProtoReflect.Descriptor instead.
+func (*RebindNodeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+}
+
 // GetClusterStatusRequest has no fields.
 type GetClusterStatusRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -867,7 +1383,7 @@ type GetClusterStatusRequest struct {
 
 func (x *GetClusterStatusRequest) Reset() {
 	*x = GetClusterStatusRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -879,7 +1395,7 @@ func (x *GetClusterStatusRequest) String() string {
 func (*GetClusterStatusRequest) ProtoMessage() {}
 
 func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[13]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -892,7 +1408,7 @@ func (x *GetClusterStatusRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusRequest.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
 }
 
 // GetClusterStatusResponse is the cluster as one node sees it.
@@ -922,7 +1438,7 @@ type GetClusterStatusResponse struct {
 
 func (x *GetClusterStatusResponse) Reset() {
 	*x = GetClusterStatusResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -934,7 +1450,7 @@ func (x *GetClusterStatusResponse) String() string {
 func (*GetClusterStatusResponse) ProtoMessage() {}
 
 func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[14]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -947,7 +1463,7 @@ func (x *GetClusterStatusResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetClusterStatusResponse.ProtoReflect.Descriptor instead.
 func (*GetClusterStatusResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *GetClusterStatusResponse) GetId() string {
@@ -1034,7 +1550,7 @@ type Member struct {
 
 func (x *Member) Reset() {
 	*x = Member{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1046,7 +1562,7 @@ func (x *Member) String() string {
 func (*Member) ProtoMessage() {}
 
 func (x *Member) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[15]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1059,7 +1575,7 @@ func (x *Member) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Member.ProtoReflect.Descriptor instead.
 func (*Member) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{15}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Member) GetNode() string {
@@ -1117,7 +1633,7 @@ type TransferLeadershipRequest struct {
 
 func (x *TransferLeadershipRequest) Reset() {
 	*x = TransferLeadershipRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1129,7 +1645,7 @@ func (x *TransferLeadershipRequest) String() string {
 func (*TransferLeadershipRequest) ProtoMessage() {}
 
 func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[16]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1142,7 +1658,7 @@ func (x *TransferLeadershipRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipRequest.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{16}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *TransferLeadershipRequest) GetNode() string {
@@ -1170,7 +1686,7 @@ type TransferLeadershipResponse struct {
 
 func (x *TransferLeadershipResponse) Reset() {
 	*x = TransferLeadershipResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1698,7 @@ func (x *TransferLeadershipResponse) String() string {
 func (*TransferLeadershipResponse) ProtoMessage() {}
 
 func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[17]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1711,7 @@ func (x *TransferLeadershipResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TransferLeadershipResponse.ProtoReflect.Descriptor instead.
 func (*TransferLeadershipResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{17}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *TransferLeadershipResponse) GetLeader() string {
@@ -1218,7 +1734,7 @@ type WhyRequest struct {
 
 func (x *WhyRequest) Reset() {
 	*x = WhyRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1230,7 +1746,7 @@ func (x *WhyRequest) String() string {
 func (*WhyRequest) ProtoMessage() {}
 
 func (x *WhyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[18]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1243,7 +1759,7 @@ func (x *WhyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyRequest.ProtoReflect.Descriptor instead.
 func (*WhyRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{18}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *WhyRequest) GetResource() string {
@@ -1273,7 +1789,7 @@ type WhyResponse struct {
 
 func (x *WhyResponse) Reset() {
 	*x = WhyResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1285,7 +1801,7 @@ func (x *WhyResponse) String() string {
 func (*WhyResponse) ProtoMessage() {}
 
 func (x *WhyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[19]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1298,7 +1814,7 @@ func (x *WhyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyResponse.ProtoReflect.Descriptor instead.
 func (*WhyResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{19}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *WhyResponse) GetSummary() string {
@@ -1328,7 +1844,7 @@ type WhyLine struct {
 
 func (x *WhyLine) Reset() {
 	*x = WhyLine{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1340,7 +1856,7 @@ func (x *WhyLine) String() string {
 func (*WhyLine) ProtoMessage() {}
 
 func (x *WhyLine) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[20]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1353,7 +1869,7 @@ func (x *WhyLine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WhyLine.ProtoReflect.Descriptor instead.
 func (*WhyLine) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *WhyLine) GetTopic() string {
@@ -1383,7 +1899,7 @@ type GetHistoryRequest struct {
 
 func (x *GetHistoryRequest) Reset() {
 	*x = GetHistoryRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1911,7 @@ func (x *GetHistoryRequest) String() string {
 func (*GetHistoryRequest) ProtoMessage() {}
 
 func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[21]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1924,7 @@ func (x *GetHistoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryRequest.ProtoReflect.Descriptor instead.
 func (*GetHistoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *GetHistoryRequest) GetResource() string {
@@ -1436,7 +1952,7 @@ type GetHistoryResponse struct {
 
 func (x *GetHistoryResponse) Reset() {
 	*x = GetHistoryResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1448,7 +1964,7 @@ func (x *GetHistoryResponse) String() string {
 func (*GetHistoryResponse) ProtoMessage() {}
 
 func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[22]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1461,7 +1977,7 @@ func (x *GetHistoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetHistoryResponse.ProtoReflect.Descriptor instead.
 func (*GetHistoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *GetHistoryResponse) GetSeries() []*History {
@@ -1493,7 +2009,7 @@ type History struct {
 
 func (x *History) Reset() {
 	*x = History{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1505,7 +2021,7 @@ func (x *History) String() string {
 func (*History) ProtoMessage() {}
 
 func (x *History) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[23]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1518,7 +2034,7 @@ func (x *History) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use History.ProtoReflect.Descriptor instead.
 func (*History) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *History) GetWhat() string {
@@ -1578,7 +2094,7 @@ type GetActivityRequest struct {
 
 func (x *GetActivityRequest) Reset() {
 	*x = GetActivityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1590,7 +2106,7 @@ func (x *GetActivityRequest) String() string {
 func (*GetActivityRequest) ProtoMessage() {}
 
 func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[24]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1603,7 +2119,7 @@ func (x *GetActivityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityRequest.ProtoReflect.Descriptor instead.
 func (*GetActivityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *GetActivityRequest) GetProject() string {
@@ -1646,7 +2162,7 @@ type GetActivityResponse struct {
 
 func (x *GetActivityResponse) Reset() {
 	*x = GetActivityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1658,7 +2174,7 @@ func (x *GetActivityResponse) String() string {
 func (*GetActivityResponse) ProtoMessage() {}
 
 func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[25]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1671,7 +2187,7 @@ func (x *GetActivityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetActivityResponse.ProtoReflect.Descriptor instead.
 func (*GetActivityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{25}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *GetActivityResponse) GetTotal() *IORates {
@@ -1721,7 +2237,7 @@ type IORates struct {
 
 func (x *IORates) Reset() {
 	*x = IORates{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1733,7 +2249,7 @@ func (x *IORates) String() string {
 func (*IORates) ProtoMessage() {}
 
 func (x *IORates) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[26]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1746,7 +2262,7 @@ func (x *IORates) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IORates.ProtoReflect.Descriptor instead.
 func (*IORates) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{26}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *IORates) GetReadOps() float64 {
@@ -1807,7 +2323,7 @@ type ShareActivity struct {
 
 func (x *ShareActivity) Reset() {
 	*x = ShareActivity{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +2335,7 @@ func (x *ShareActivity) String() string {
 func (*ShareActivity) ProtoMessage() {}
 
 func (x *ShareActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[27]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +2348,7 @@ func (x *ShareActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShareActivity.ProtoReflect.Descriptor instead.
 func (*ShareActivity) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{27}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *ShareActivity) GetId() string {
@@ -1909,7 +2425,7 @@ type ExplainPlacementRequest struct {
 
 func (x *ExplainPlacementRequest) Reset() {
 	*x = ExplainPlacementRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1921,7 +2437,7 @@ func (x *ExplainPlacementRequest) String() string {
 func (*ExplainPlacementRequest) ProtoMessage() {}
 
 func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[28]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1934,7 +2450,7 @@ func (x *ExplainPlacementRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementRequest.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{28}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *ExplainPlacementRequest) GetSize() int64 {
@@ -2006,7 +2522,7 @@ type ExplainPlacementResponse struct {
 
 func (x *ExplainPlacementResponse) Reset() {
 	*x = ExplainPlacementResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2018,7 +2534,7 @@ func (x *ExplainPlacementResponse) String() string {
 func (*ExplainPlacementResponse) ProtoMessage() {}
 
 func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[29]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2031,7 +2547,7 @@ func (x *ExplainPlacementResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ExplainPlacementResponse.ProtoReflect.Descriptor instead.
 func (*ExplainPlacementResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{29}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ExplainPlacementResponse) GetChosen() string {
@@ -2071,7 +2587,7 @@ type PlacementVerdict struct {
 
 func (x *PlacementVerdict) Reset() {
 	*x = PlacementVerdict{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2083,7 +2599,7 @@ func (x *PlacementVerdict) String() string {
 func (*PlacementVerdict) ProtoMessage() {}
 
 func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[30]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2096,7 +2612,7 @@ func (x *PlacementVerdict) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementVerdict.ProtoReflect.Descriptor instead.
 func (*PlacementVerdict) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{30}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *PlacementVerdict) GetPool() string {
@@ -2163,7 +2679,7 @@ type PlacementTerm struct {
 
 func (x *PlacementTerm) Reset() {
 	*x = PlacementTerm{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +2691,7 @@ func (x *PlacementTerm) String() string {
 func (*PlacementTerm) ProtoMessage() {}
 
 func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[31]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +2704,7 @@ func (x *PlacementTerm) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlacementTerm.ProtoReflect.Descriptor instead.
 func (*PlacementTerm) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{31}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *PlacementTerm) GetName() string {
@@ -2223,7 +2739,7 @@ type SimulateLossRequest struct {
 
 func (x *SimulateLossRequest) Reset() {
 	*x = SimulateLossRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2235,7 +2751,7 @@ func (x *SimulateLossRequest) String() string {
 func (*SimulateLossRequest) ProtoMessage() {}
 
 func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[32]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2248,7 +2764,7 @@ func (x *SimulateLossRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossRequest.ProtoReflect.Descriptor instead.
 func (*SimulateLossRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{32}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *SimulateLossRequest) GetNodes() []string {
@@ -2269,7 +2785,7 @@ type SimulateLossResponse struct {
 
 func (x *SimulateLossResponse) Reset() {
 	*x = SimulateLossResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2797,7 @@ func (x *SimulateLossResponse) String() string {
 func (*SimulateLossResponse) ProtoMessage() {}
 
 func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[33]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2810,7 @@ func (x *SimulateLossResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SimulateLossResponse.ProtoReflect.Descriptor instead.
 func (*SimulateLossResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{33}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *SimulateLossResponse) GetReplicas() []*LostReplica {
@@ -2330,7 +2846,7 @@ type LostReplica struct {
 
 func (x *LostReplica) Reset() {
 	*x = LostReplica{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2858,7 @@ func (x *LostReplica) String() string {
 func (*LostReplica) ProtoMessage() {}
 
 func (x *LostReplica) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[34]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2871,7 @@ func (x *LostReplica) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostReplica.ProtoReflect.Descriptor instead.
 func (*LostReplica) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{34}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *LostReplica) GetProject() string {
@@ -2426,7 +2942,7 @@ type PlanRebalanceRequest struct {
 
 func (x *PlanRebalanceRequest) Reset() {
 	*x = PlanRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2438,7 +2954,7 @@ func (x *PlanRebalanceRequest) String() string {
 func (*PlanRebalanceRequest) ProtoMessage() {}
 
 func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[35]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2451,7 +2967,7 @@ func (x *PlanRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{35}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PlanRebalanceRequest) GetRoles() bool {
@@ -2472,7 +2988,7 @@ type PlanRebalanceResponse struct {
 
 func (x *PlanRebalanceResponse) Reset() {
 	*x = PlanRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2484,7 +3000,7 @@ func (x *PlanRebalanceResponse) String() string {
 func (*PlanRebalanceResponse) ProtoMessage() {}
 
 func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[36]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2497,7 +3013,7 @@ func (x *PlanRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PlanRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*PlanRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{36}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PlanRebalanceResponse) GetShifts() []*Shift {
@@ -2520,7 +3036,7 @@ type StartRebalanceRequest struct {
 
 func (x *StartRebalanceRequest) Reset() {
 	*x = StartRebalanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2532,7 +3048,7 @@ func (x *StartRebalanceRequest) String() string {
 func (*StartRebalanceRequest) ProtoMessage() {}
 
 func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[37]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2545,7 +3061,7 @@ func (x *StartRebalanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceRequest.ProtoReflect.Descriptor instead.
 func (*StartRebalanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{37}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *StartRebalanceRequest) GetMutation() *Mutation {
@@ -2575,7 +3091,7 @@ type StartRebalanceResponse struct {
 
 func (x *StartRebalanceResponse) Reset() {
 	*x = StartRebalanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +3103,7 @@ func (x *StartRebalanceResponse) String() string {
 func (*StartRebalanceResponse) ProtoMessage() {}
 
 func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[38]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +3116,7 @@ func (x *StartRebalanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRebalanceResponse.ProtoReflect.Descriptor instead.
 func (*StartRebalanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{38}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *StartRebalanceResponse) GetShifts() []*Shift {
@@ -2642,7 +3158,7 @@ type Shift struct {
 
 func (x *Shift) Reset() {
 	*x = Shift{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2654,7 +3170,7 @@ func (x *Shift) String() string {
 func (*Shift) ProtoMessage() {}
 
 func (x *Shift) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[39]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2667,7 +3183,7 @@ func (x *Shift) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Shift.ProtoReflect.Descriptor instead.
 func (*Shift) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{39}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Shift) GetId() string {
@@ -2737,7 +3253,7 @@ type GetAuthorityRequest struct {
 
 func (x *GetAuthorityRequest) Reset() {
 	*x = GetAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2749,7 +3265,7 @@ func (x *GetAuthorityRequest) String() string {
 func (*GetAuthorityRequest) ProtoMessage() {}
 
 func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[40]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2762,7 +3278,7 @@ func (x *GetAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*GetAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{40}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *GetAuthorityRequest) GetRead() *Read {
@@ -2785,7 +3301,7 @@ type GetAuthorityResponse struct {
 
 func (x *GetAuthorityResponse) Reset() {
 	*x = GetAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2797,7 +3313,7 @@ func (x *GetAuthorityResponse) String() string {
 func (*GetAuthorityResponse) ProtoMessage() {}
 
 func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[41]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2810,7 +3326,7 @@ func (x *GetAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*GetAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{41}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *GetAuthorityResponse) GetAuthorities() []*Authority {
@@ -2844,7 +3360,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2856,7 +3372,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[42]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2869,7 +3385,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{42}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *Authority) GetCertificate() string {
@@ -2911,7 +3427,7 @@ type RotateKeyRequest struct {
 
 func (x *RotateKeyRequest) Reset() {
 	*x = RotateKeyRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2923,7 +3439,7 @@ func (x *RotateKeyRequest) String() string {
 func (*RotateKeyRequest) ProtoMessage() {}
 
 func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[43]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2936,7 +3452,7 @@ func (x *RotateKeyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyRequest.ProtoReflect.Descriptor instead.
 func (*RotateKeyRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{43}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *RotateKeyRequest) GetMutation() *Mutation {
@@ -2957,7 +3473,7 @@ type RotateKeyResponse struct {
 
 func (x *RotateKeyResponse) Reset() {
 	*x = RotateKeyResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2969,7 +3485,7 @@ func (x *RotateKeyResponse) String() string {
 func (*RotateKeyResponse) ProtoMessage() {}
 
 func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[44]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2982,7 +3498,7 @@ func (x *RotateKeyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RotateKeyResponse.ProtoReflect.Descriptor instead.
 func (*RotateKeyResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{44}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *RotateKeyResponse) GetKeyId() string {
@@ -3003,7 +3519,7 @@ type ReplaceAuthorityRequest struct {
 
 func (x *ReplaceAuthorityRequest) Reset() {
 	*x = ReplaceAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3015,7 +3531,7 @@ func (x *ReplaceAuthorityRequest) String() string {
 func (*ReplaceAuthorityRequest) ProtoMessage() {}
 
 func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[45]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3028,7 +3544,7 @@ func (x *ReplaceAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{45}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ReplaceAuthorityRequest) GetMutation() *Mutation {
@@ -3047,7 +3563,7 @@ type ReplaceAuthorityResponse struct {
 
 func (x *ReplaceAuthorityResponse) Reset() {
 	*x = ReplaceAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3059,7 +3575,7 @@ func (x *ReplaceAuthorityResponse) String() string {
 func (*ReplaceAuthorityResponse) ProtoMessage() {}
 
 func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[46]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3072,7 +3588,7 @@ func (x *ReplaceAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplaceAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*ReplaceAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{46}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
 }
 
 // FinishAuthorityRequest specifies whether users may lose access.
@@ -3088,7 +3604,7 @@ type FinishAuthorityRequest struct {
 
 func (x *FinishAuthorityRequest) Reset() {
 	*x = FinishAuthorityRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3100,7 +3616,7 @@ func (x *FinishAuthorityRequest) String() string {
 func (*FinishAuthorityRequest) ProtoMessage() {}
 
 func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[47]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3113,7 +3629,7 @@ func (x *FinishAuthorityRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityRequest.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{47}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *FinishAuthorityRequest) GetMutation() *Mutation {
@@ -3139,7 +3655,7 @@ type FinishAuthorityResponse struct {
 
 func (x *FinishAuthorityResponse) Reset() {
 	*x = FinishAuthorityResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3151,7 +3667,7 @@ func (x *FinishAuthorityResponse) String() string {
 func (*FinishAuthorityResponse) ProtoMessage() {}
 
 func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[48]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3164,7 +3680,7 @@ func (x *FinishAuthorityResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FinishAuthorityResponse.ProtoReflect.Descriptor instead.
 func (*FinishAuthorityResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{48}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
 }
 
 // Node is a machine of the cluster.
@@ -3217,7 +3733,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3229,7 +3745,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[49]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3242,7 +3758,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{49}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Node) GetId() string {
@@ -3398,7 +3914,7 @@ type PhysicalNetwork struct {
 
 func (x *PhysicalNetwork) Reset() {
 	*x = PhysicalNetwork{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3410,7 +3926,7 @@ func (x *PhysicalNetwork) String() string {
 func (*PhysicalNetwork) ProtoMessage() {}
 
 func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[50]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3423,7 +3939,7 @@ func (x *PhysicalNetwork) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PhysicalNetwork.ProtoReflect.Descriptor instead.
 func (*PhysicalNetwork) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{50}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *PhysicalNetwork) GetName() string {
@@ -3459,7 +3975,7 @@ type CreateNodeTokenRequest struct {
 
 func (x *CreateNodeTokenRequest) Reset() {
 	*x = CreateNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3471,7 +3987,7 @@ func (x *CreateNodeTokenRequest) String() string {
 func (*CreateNodeTokenRequest) ProtoMessage() {}
 
 func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[51]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3484,7 +4000,7 @@ func (x *CreateNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{51}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *CreateNodeTokenRequest) GetMutation() *Mutation {
@@ -3530,7 +4046,7 @@ type CreateNodeTokenResponse struct {
 
 func (x *CreateNodeTokenResponse) Reset() {
 	*x = CreateNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3542,7 +4058,7 @@ func (x *CreateNodeTokenResponse) String() string {
 func (*CreateNodeTokenResponse) ProtoMessage() {}
 
 func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[52]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3555,7 +4071,7 @@ func (x *CreateNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CreateNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*CreateNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{52}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CreateNodeTokenResponse) GetToken() string {
@@ -3590,7 +4106,7 @@ type ListNodeTokensRequest struct {
 
 func (x *ListNodeTokensRequest) Reset() {
 	*x = ListNodeTokensRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3602,7 +4118,7 @@ func (x *ListNodeTokensRequest) String() string {
 func (*ListNodeTokensRequest) ProtoMessage() {}
 
 func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[53]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3615,7 +4131,7 @@ func (x *ListNodeTokensRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensRequest.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{53}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ListNodeTokensRequest) GetRead() *Read {
@@ -3636,7 +4152,7 @@ type ListNodeTokensResponse struct {
 
 func (x *ListNodeTokensResponse) Reset() {
 	*x = ListNodeTokensResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3648,7 +4164,7 @@ func (x *ListNodeTokensResponse) String() string {
 func (*ListNodeTokensResponse) ProtoMessage() {}
 
 func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[54]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3661,7 +4177,7 @@ func (x *ListNodeTokensResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodeTokensResponse.ProtoReflect.Descriptor instead.
 func (*ListNodeTokensResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{54}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *ListNodeTokensResponse) GetTokens() []*NodeToken {
@@ -3686,7 +4202,7 @@ type NodeToken struct {
 
 func (x *NodeToken) Reset() {
 	*x = NodeToken{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3698,7 +4214,7 @@ func (x *NodeToken) String() string {
 func (*NodeToken) ProtoMessage() {}
 
 func (x *NodeToken) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[55]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3711,7 +4227,7 @@ func (x *NodeToken) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeToken.ProtoReflect.Descriptor instead.
 func (*NodeToken) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{55}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *NodeToken) GetId() string {
@@ -3748,7 +4264,7 @@ type DeleteNodeTokenRequest struct {
 
 func (x *DeleteNodeTokenRequest) Reset() {
 	*x = DeleteNodeTokenRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3760,7 +4276,7 @@ func (x *DeleteNodeTokenRequest) String() string {
 func (*DeleteNodeTokenRequest) ProtoMessage() {}
 
 func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[56]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3773,7 +4289,7 @@ func (x *DeleteNodeTokenRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenRequest.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{56}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *DeleteNodeTokenRequest) GetMutation() *Mutation {
@@ -3799,7 +4315,7 @@ type DeleteNodeTokenResponse struct {
 
 func (x *DeleteNodeTokenResponse) Reset() {
 	*x = DeleteNodeTokenResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3811,7 +4327,7 @@ func (x *DeleteNodeTokenResponse) String() string {
 func (*DeleteNodeTokenResponse) ProtoMessage() {}
 
 func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[57]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3824,7 +4340,7 @@ func (x *DeleteNodeTokenResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeleteNodeTokenResponse.ProtoReflect.Descriptor instead.
 func (*DeleteNodeTokenResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{57}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
 }
 
 // ListNodesRequest has no filters.
@@ -3838,7 +4354,7 @@ type ListNodesRequest struct {
 
 func (x *ListNodesRequest) Reset() {
 	*x = ListNodesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3850,7 +4366,7 @@ func (x *ListNodesRequest) String() string {
 func (*ListNodesRequest) ProtoMessage() {}
 
 func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[58]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3863,7 +4379,7 @@ func (x *ListNodesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesRequest.ProtoReflect.Descriptor instead.
 func (*ListNodesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{58}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ListNodesRequest) GetRead() *Read {
@@ -3884,7 +4400,7 @@ type ListNodesResponse struct {
 
 func (x *ListNodesResponse) Reset() {
 	*x = ListNodesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3896,7 +4412,7 @@ func (x *ListNodesResponse) String() string {
 func (*ListNodesResponse) ProtoMessage() {}
 
 func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[59]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3909,7 +4425,7 @@ func (x *ListNodesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListNodesResponse.ProtoReflect.Descriptor instead.
 func (*ListNodesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{59}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *ListNodesResponse) GetNodes() []*Node {
@@ -3932,7 +4448,7 @@ type GetNodeRequest struct {
 
 func (x *GetNodeRequest) Reset() {
 	*x = GetNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4460,7 @@ func (x *GetNodeRequest) String() string {
 func (*GetNodeRequest) ProtoMessage() {}
 
 func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[60]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4473,7 @@ func (x *GetNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{60}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *GetNodeRequest) GetNode() string {
@@ -3987,7 +4503,7 @@ type GetNodeResponse struct {
 
 func (x *GetNodeResponse) Reset() {
 	*x = GetNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3999,7 +4515,7 @@ func (x *GetNodeResponse) String() string {
 func (*GetNodeResponse) ProtoMessage() {}
 
 func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[61]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4012,7 +4528,7 @@ func (x *GetNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{61}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *GetNodeResponse) GetNode() *Node {
@@ -4047,7 +4563,7 @@ type DrainNodeRequest struct {
 
 func (x *DrainNodeRequest) Reset() {
 	*x = DrainNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4059,7 +4575,7 @@ func (x *DrainNodeRequest) String() string {
 func (*DrainNodeRequest) ProtoMessage() {}
 
 func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[62]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4072,7 +4588,7 @@ func (x *DrainNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeRequest.ProtoReflect.Descriptor instead.
 func (*DrainNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{62}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *DrainNodeRequest) GetMutation() *Mutation {
@@ -4122,7 +4638,7 @@ type DrainNodeResponse struct {
 
 func (x *DrainNodeResponse) Reset() {
 	*x = DrainNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4134,7 +4650,7 @@ func (x *DrainNodeResponse) String() string {
 func (*DrainNodeResponse) ProtoMessage() {}
 
 func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[63]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4147,7 +4663,7 @@ func (x *DrainNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainNodeResponse.ProtoReflect.Descriptor instead.
 func (*DrainNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{63}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *DrainNodeResponse) GetNode() *Node {
@@ -4193,7 +4709,7 @@ type SetNodeMaintenanceRequest struct {
 
 func (x *SetNodeMaintenanceRequest) Reset() {
 	*x = SetNodeMaintenanceRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4205,7 +4721,7 @@ func (x *SetNodeMaintenanceRequest) String() string {
 func (*SetNodeMaintenanceRequest) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[64]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4218,7 +4734,7 @@ func (x *SetNodeMaintenanceRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceRequest.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{64}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *SetNodeMaintenanceRequest) GetMutation() *Mutation {
@@ -4255,7 +4771,7 @@ type SetNodeMaintenanceResponse struct {
 
 func (x *SetNodeMaintenanceResponse) Reset() {
 	*x = SetNodeMaintenanceResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4267,7 +4783,7 @@ func (x *SetNodeMaintenanceResponse) String() string {
 func (*SetNodeMaintenanceResponse) ProtoMessage() {}
 
 func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[65]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4280,7 +4796,7 @@ func (x *SetNodeMaintenanceResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetNodeMaintenanceResponse.ProtoReflect.Descriptor instead.
 func (*SetNodeMaintenanceResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{65}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *SetNodeMaintenanceResponse) GetNode() *Node {
@@ -4313,7 +4829,7 @@ type RemoveNodeRequest struct {
 
 func (x *RemoveNodeRequest) Reset() {
 	*x = RemoveNodeRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4325,7 +4841,7 @@ func (x *RemoveNodeRequest) String() string {
 func (*RemoveNodeRequest) ProtoMessage() {}
 
 func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[66]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4338,7 +4854,7 @@ func (x *RemoveNodeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeRequest.ProtoReflect.Descriptor instead.
 func (*RemoveNodeRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{66}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *RemoveNodeRequest) GetMutation() *Mutation {
@@ -4376,7 +4892,7 @@ type RemoveNodeResponse struct {
 
 func (x *RemoveNodeResponse) Reset() {
 	*x = RemoveNodeResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4388,7 +4904,7 @@ func (x *RemoveNodeResponse) String() string {
 func (*RemoveNodeResponse) ProtoMessage() {}
 
 func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[67]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4401,7 +4917,7 @@ func (x *RemoveNodeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveNodeResponse.ProtoReflect.Descriptor instead.
 func (*RemoveNodeResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{67}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *RemoveNodeResponse) GetLostShares() []string {
@@ -4429,7 +4945,7 @@ type CheckNodeStopRequest struct {
 
 func (x *CheckNodeStopRequest) Reset() {
 	*x = CheckNodeStopRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4441,7 +4957,7 @@ func (x *CheckNodeStopRequest) String() string {
 func (*CheckNodeStopRequest) ProtoMessage() {}
 
 func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[68]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4454,7 +4970,7 @@ func (x *CheckNodeStopRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopRequest.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{68}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *CheckNodeStopRequest) GetNode() string {
@@ -4477,7 +4993,7 @@ type CheckNodeStopResponse struct {
 
 func (x *CheckNodeStopResponse) Reset() {
 	*x = CheckNodeStopResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4489,7 +5005,7 @@ func (x *CheckNodeStopResponse) String() string {
 func (*CheckNodeStopResponse) ProtoMessage() {}
 
 func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[69]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4502,7 +5018,7 @@ func (x *CheckNodeStopResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckNodeStopResponse.ProtoReflect.Descriptor instead.
 func (*CheckNodeStopResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{69}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *CheckNodeStopResponse) GetOk() bool {
@@ -4574,7 +5090,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4586,7 +5102,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[70]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4599,7 +5115,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{70}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *Pool) GetName() string {
@@ -4794,7 +5310,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4806,7 +5322,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[71]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4819,7 +5335,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{71}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -4905,7 +5421,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4917,7 +5433,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[72]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4930,7 +5446,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{72}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -4960,7 +5476,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4972,7 +5488,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[73]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4985,7 +5501,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{73}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -5013,7 +5529,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5025,7 +5541,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[74]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5038,7 +5554,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{74}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -5059,7 +5575,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5071,7 +5587,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[75]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5084,7 +5600,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{75}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -5105,7 +5621,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5117,7 +5633,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[76]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5130,7 +5646,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{76}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -5153,7 +5669,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5165,7 +5681,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[77]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5178,7 +5694,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{77}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -5206,7 +5722,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5218,7 +5734,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[78]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5231,7 +5747,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{78}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -5259,7 +5775,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5787,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[79]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5800,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{79}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -5332,7 +5848,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5344,7 +5860,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5357,7 +5873,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -5402,7 +5918,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5414,7 +5930,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5427,7 +5943,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -5468,7 +5984,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5480,7 +5996,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5493,7 +6009,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -5553,7 +6069,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5565,7 +6081,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5578,7 +6094,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -5617,7 +6133,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5629,7 +6145,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5642,7 +6158,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -5681,7 +6197,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5693,7 +6209,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5706,7 +6222,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -5747,7 +6263,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5759,7 +6275,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5772,7 +6288,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -5829,7 +6345,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5841,7 +6357,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5854,7 +6370,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *PoolObject) GetName() string {
@@ -5948,7 +6464,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5960,7 +6476,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5973,7 +6489,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -6068,7 +6584,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6596,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6609,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -6149,7 +6665,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6161,7 +6677,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6174,7 +6690,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -6195,7 +6711,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6207,7 +6723,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6220,7 +6736,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{91}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -6243,7 +6759,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6255,7 +6771,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6268,7 +6784,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{92}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Zone) GetName() string {
@@ -6351,7 +6867,33 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04peer\x18\x03 \x01(\tR\x04peer\x12!\n" +
 	"\fpeer_address\x18\x04 \x01(\tR\vpeerAddress\x12\x14\n" +
 	"\x05first\x18\x05 \x01(\tR\x05first\x12\x16\n" +
-	"\x06second\x18\x06 \x01(\tR\x06second\"\x19\n" +
+	"\x06second\x18\x06 \x01(\tR\x06second\"B\n" +
+	"\vRecoveryKey\x12\x16\n" +
+	"\x06public\x18\x01 \x01(\tR\x06public\x12\x1b\n" +
+	"\x06sealed\x18\x02 \x01(\tB\x03\x80\x01\x01R\x06sealed\"~\n" +
+	"\x12LockClusterRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x128\n" +
+	"\frecovery_key\x18\x02 \x01(\v2\x15.cairn.v1.RecoveryKeyR\vrecoveryKey\"\x15\n" +
+	"\x13LockClusterResponse\"-\n" +
+	"\x15GetClusterLockRequest\x12\x14\n" +
+	"\x05check\x18\x01 \x01(\bR\x05check\"\x94\x01\n" +
+	"\x16GetClusterLockResponse\x12\x16\n" +
+	"\x06locked\x18\x01 \x01(\bR\x06locked\x128\n" +
+	"\frecovery_key\x18\x02 \x01(\v2\x15.cairn.v1.RecoveryKeyR\vrecoveryKey\x12(\n" +
+	"\x05nodes\x18\x03 \x03(\v2\x12.cairn.v1.NodeLockR\x05nodes\"p\n" +
+	"\bNodeLock\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
+	"\x05state\x18\x02 \x01(\tR\x05state\x12\x18\n" +
+	"\aproblem\x18\x03 \x01(\tR\aproblem\x12 \n" +
+	"\vunprotected\x18\x04 \x03(\tR\vunprotected\"\x85\x01\n" +
+	"\x19ReplaceRecoveryKeyRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x128\n" +
+	"\frecovery_key\x18\x02 \x01(\v2\x15.cairn.v1.RecoveryKeyR\vrecoveryKey\"\x1c\n" +
+	"\x1aReplaceRecoveryKeyResponse\"W\n" +
+	"\x11RebindNodeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\"\x14\n" +
+	"\x12RebindNodeResponse\"\x19\n" +
 	"\x17GetClusterStatusRequest\"\x90\x02\n" +
 	"\x18GetClusterStatusResponse\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -6736,7 +7278,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x05zones\x18\x01 \x03(\v2\x0e.cairn.v1.ZoneR\x05zones\"8\n" +
 	"\x04Zone\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1c\n" +
-	"\tavailable\x18\x02 \x01(\bR\tavailable2\xa0\f\n" +
+	"\tavailable\x18\x02 \x01(\bR\tavailable2\xeb\x0e\n" +
 	"\x0eClusterService\x12Y\n" +
 	"\x10GetClusterStatus\x12!.cairn.v1.GetClusterStatusRequest\x1a\".cairn.v1.GetClusterStatusResponse\x12D\n" +
 	"\tGetHealth\x12\x1a.cairn.v1.GetHealthRequest\x1a\x1b.cairn.v1.GetHealthResponse\x12Y\n" +
@@ -6756,7 +7298,12 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\fGetAuthority\x12\x1d.cairn.v1.GetAuthorityRequest\x1a\x1e.cairn.v1.GetAuthorityResponse\x12Y\n" +
 	"\x10ReplaceAuthority\x12!.cairn.v1.ReplaceAuthorityRequest\x1a\".cairn.v1.ReplaceAuthorityResponse\x12V\n" +
 	"\x0fFinishAuthority\x12 .cairn.v1.FinishAuthorityRequest\x1a!.cairn.v1.FinishAuthorityResponse\x12D\n" +
-	"\tRotateKey\x12\x1a.cairn.v1.RotateKeyRequest\x1a\x1b.cairn.v1.RotateKeyResponse\x12D\n" +
+	"\tRotateKey\x12\x1a.cairn.v1.RotateKeyRequest\x1a\x1b.cairn.v1.RotateKeyResponse\x12J\n" +
+	"\vLockCluster\x12\x1c.cairn.v1.LockClusterRequest\x1a\x1d.cairn.v1.LockClusterResponse\x12S\n" +
+	"\x0eGetClusterLock\x12\x1f.cairn.v1.GetClusterLockRequest\x1a .cairn.v1.GetClusterLockResponse\x12_\n" +
+	"\x12ReplaceRecoveryKey\x12#.cairn.v1.ReplaceRecoveryKeyRequest\x1a$.cairn.v1.ReplaceRecoveryKeyResponse\x12G\n" +
+	"\n" +
+	"RebindNode\x12\x1b.cairn.v1.RebindNodeRequest\x1a\x1c.cairn.v1.RebindNodeResponse\x12D\n" +
 	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xda\x05\n" +
 	"\vNodeService\x12V\n" +
 	"\x0fCreateNodeToken\x12 .cairn.v1.CreateNodeTokenRequest\x1a!.cairn.v1.CreateNodeTokenResponse\x12S\n" +
@@ -6793,7 +7340,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 94)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -6808,239 +7355,264 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetSecondNetworkRequest)(nil),    // 10: cairn.v1.GetSecondNetworkRequest
 	(*GetSecondNetworkResponse)(nil),   // 11: cairn.v1.GetSecondNetworkResponse
 	(*NetworkLink)(nil),                // 12: cairn.v1.NetworkLink
-	(*GetClusterStatusRequest)(nil),    // 13: cairn.v1.GetClusterStatusRequest
-	(*GetClusterStatusResponse)(nil),   // 14: cairn.v1.GetClusterStatusResponse
-	(*Member)(nil),                     // 15: cairn.v1.Member
-	(*TransferLeadershipRequest)(nil),  // 16: cairn.v1.TransferLeadershipRequest
-	(*TransferLeadershipResponse)(nil), // 17: cairn.v1.TransferLeadershipResponse
-	(*WhyRequest)(nil),                 // 18: cairn.v1.WhyRequest
-	(*WhyResponse)(nil),                // 19: cairn.v1.WhyResponse
-	(*WhyLine)(nil),                    // 20: cairn.v1.WhyLine
-	(*GetHistoryRequest)(nil),          // 21: cairn.v1.GetHistoryRequest
-	(*GetHistoryResponse)(nil),         // 22: cairn.v1.GetHistoryResponse
-	(*History)(nil),                    // 23: cairn.v1.History
-	(*GetActivityRequest)(nil),         // 24: cairn.v1.GetActivityRequest
-	(*GetActivityResponse)(nil),        // 25: cairn.v1.GetActivityResponse
-	(*IORates)(nil),                    // 26: cairn.v1.IORates
-	(*ShareActivity)(nil),              // 27: cairn.v1.ShareActivity
-	(*ExplainPlacementRequest)(nil),    // 28: cairn.v1.ExplainPlacementRequest
-	(*ExplainPlacementResponse)(nil),   // 29: cairn.v1.ExplainPlacementResponse
-	(*PlacementVerdict)(nil),           // 30: cairn.v1.PlacementVerdict
-	(*PlacementTerm)(nil),              // 31: cairn.v1.PlacementTerm
-	(*SimulateLossRequest)(nil),        // 32: cairn.v1.SimulateLossRequest
-	(*SimulateLossResponse)(nil),       // 33: cairn.v1.SimulateLossResponse
-	(*LostReplica)(nil),                // 34: cairn.v1.LostReplica
-	(*PlanRebalanceRequest)(nil),       // 35: cairn.v1.PlanRebalanceRequest
-	(*PlanRebalanceResponse)(nil),      // 36: cairn.v1.PlanRebalanceResponse
-	(*StartRebalanceRequest)(nil),      // 37: cairn.v1.StartRebalanceRequest
-	(*StartRebalanceResponse)(nil),     // 38: cairn.v1.StartRebalanceResponse
-	(*Shift)(nil),                      // 39: cairn.v1.Shift
-	(*GetAuthorityRequest)(nil),        // 40: cairn.v1.GetAuthorityRequest
-	(*GetAuthorityResponse)(nil),       // 41: cairn.v1.GetAuthorityResponse
-	(*Authority)(nil),                  // 42: cairn.v1.Authority
-	(*RotateKeyRequest)(nil),           // 43: cairn.v1.RotateKeyRequest
-	(*RotateKeyResponse)(nil),          // 44: cairn.v1.RotateKeyResponse
-	(*ReplaceAuthorityRequest)(nil),    // 45: cairn.v1.ReplaceAuthorityRequest
-	(*ReplaceAuthorityResponse)(nil),   // 46: cairn.v1.ReplaceAuthorityResponse
-	(*FinishAuthorityRequest)(nil),     // 47: cairn.v1.FinishAuthorityRequest
-	(*FinishAuthorityResponse)(nil),    // 48: cairn.v1.FinishAuthorityResponse
-	(*Node)(nil),                       // 49: cairn.v1.Node
-	(*PhysicalNetwork)(nil),            // 50: cairn.v1.PhysicalNetwork
-	(*CreateNodeTokenRequest)(nil),     // 51: cairn.v1.CreateNodeTokenRequest
-	(*CreateNodeTokenResponse)(nil),    // 52: cairn.v1.CreateNodeTokenResponse
-	(*ListNodeTokensRequest)(nil),      // 53: cairn.v1.ListNodeTokensRequest
-	(*ListNodeTokensResponse)(nil),     // 54: cairn.v1.ListNodeTokensResponse
-	(*NodeToken)(nil),                  // 55: cairn.v1.NodeToken
-	(*DeleteNodeTokenRequest)(nil),     // 56: cairn.v1.DeleteNodeTokenRequest
-	(*DeleteNodeTokenResponse)(nil),    // 57: cairn.v1.DeleteNodeTokenResponse
-	(*ListNodesRequest)(nil),           // 58: cairn.v1.ListNodesRequest
-	(*ListNodesResponse)(nil),          // 59: cairn.v1.ListNodesResponse
-	(*GetNodeRequest)(nil),             // 60: cairn.v1.GetNodeRequest
-	(*GetNodeResponse)(nil),            // 61: cairn.v1.GetNodeResponse
-	(*DrainNodeRequest)(nil),           // 62: cairn.v1.DrainNodeRequest
-	(*DrainNodeResponse)(nil),          // 63: cairn.v1.DrainNodeResponse
-	(*SetNodeMaintenanceRequest)(nil),  // 64: cairn.v1.SetNodeMaintenanceRequest
-	(*SetNodeMaintenanceResponse)(nil), // 65: cairn.v1.SetNodeMaintenanceResponse
-	(*RemoveNodeRequest)(nil),          // 66: cairn.v1.RemoveNodeRequest
-	(*RemoveNodeResponse)(nil),         // 67: cairn.v1.RemoveNodeResponse
-	(*CheckNodeStopRequest)(nil),       // 68: cairn.v1.CheckNodeStopRequest
-	(*CheckNodeStopResponse)(nil),      // 69: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 70: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 71: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 72: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 73: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 74: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 75: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 76: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 77: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 78: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 79: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 80: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 81: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 82: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 83: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 84: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 85: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 86: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 87: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 88: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 89: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 90: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 91: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 92: cairn.v1.Zone
-	nil,                                // 93: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 94: cairn.v1.Condition
-	(*Mutation)(nil),                   // 95: cairn.v1.Mutation
-	(*Read)(nil),                       // 96: cairn.v1.Read
-	(*Task)(nil),                       // 97: cairn.v1.Task
-	(*Fault)(nil),                      // 98: cairn.v1.Fault
+	(*RecoveryKey)(nil),                // 13: cairn.v1.RecoveryKey
+	(*LockClusterRequest)(nil),         // 14: cairn.v1.LockClusterRequest
+	(*LockClusterResponse)(nil),        // 15: cairn.v1.LockClusterResponse
+	(*GetClusterLockRequest)(nil),      // 16: cairn.v1.GetClusterLockRequest
+	(*GetClusterLockResponse)(nil),     // 17: cairn.v1.GetClusterLockResponse
+	(*NodeLock)(nil),                   // 18: cairn.v1.NodeLock
+	(*ReplaceRecoveryKeyRequest)(nil),  // 19: cairn.v1.ReplaceRecoveryKeyRequest
+	(*ReplaceRecoveryKeyResponse)(nil), // 20: cairn.v1.ReplaceRecoveryKeyResponse
+	(*RebindNodeRequest)(nil),          // 21: cairn.v1.RebindNodeRequest
+	(*RebindNodeResponse)(nil),         // 22: cairn.v1.RebindNodeResponse
+	(*GetClusterStatusRequest)(nil),    // 23: cairn.v1.GetClusterStatusRequest
+	(*GetClusterStatusResponse)(nil),   // 24: cairn.v1.GetClusterStatusResponse
+	(*Member)(nil),                     // 25: cairn.v1.Member
+	(*TransferLeadershipRequest)(nil),  // 26: cairn.v1.TransferLeadershipRequest
+	(*TransferLeadershipResponse)(nil), // 27: cairn.v1.TransferLeadershipResponse
+	(*WhyRequest)(nil),                 // 28: cairn.v1.WhyRequest
+	(*WhyResponse)(nil),                // 29: cairn.v1.WhyResponse
+	(*WhyLine)(nil),                    // 30: cairn.v1.WhyLine
+	(*GetHistoryRequest)(nil),          // 31: cairn.v1.GetHistoryRequest
+	(*GetHistoryResponse)(nil),         // 32: cairn.v1.GetHistoryResponse
+	(*History)(nil),                    // 33: cairn.v1.History
+	(*GetActivityRequest)(nil),         // 34: cairn.v1.GetActivityRequest
+	(*GetActivityResponse)(nil),        // 35: cairn.v1.GetActivityResponse
+	(*IORates)(nil),                    // 36: cairn.v1.IORates
+	(*ShareActivity)(nil),              // 37: cairn.v1.ShareActivity
+	(*ExplainPlacementRequest)(nil),    // 38: cairn.v1.ExplainPlacementRequest
+	(*ExplainPlacementResponse)(nil),   // 39: cairn.v1.ExplainPlacementResponse
+	(*PlacementVerdict)(nil),           // 40: cairn.v1.PlacementVerdict
+	(*PlacementTerm)(nil),              // 41: cairn.v1.PlacementTerm
+	(*SimulateLossRequest)(nil),        // 42: cairn.v1.SimulateLossRequest
+	(*SimulateLossResponse)(nil),       // 43: cairn.v1.SimulateLossResponse
+	(*LostReplica)(nil),                // 44: cairn.v1.LostReplica
+	(*PlanRebalanceRequest)(nil),       // 45: cairn.v1.PlanRebalanceRequest
+	(*PlanRebalanceResponse)(nil),      // 46: cairn.v1.PlanRebalanceResponse
+	(*StartRebalanceRequest)(nil),      // 47: cairn.v1.StartRebalanceRequest
+	(*StartRebalanceResponse)(nil),     // 48: cairn.v1.StartRebalanceResponse
+	(*Shift)(nil),                      // 49: cairn.v1.Shift
+	(*GetAuthorityRequest)(nil),        // 50: cairn.v1.GetAuthorityRequest
+	(*GetAuthorityResponse)(nil),       // 51: cairn.v1.GetAuthorityResponse
+	(*Authority)(nil),                  // 52: cairn.v1.Authority
+	(*RotateKeyRequest)(nil),           // 53: cairn.v1.RotateKeyRequest
+	(*RotateKeyResponse)(nil),          // 54: cairn.v1.RotateKeyResponse
+	(*ReplaceAuthorityRequest)(nil),    // 55: cairn.v1.ReplaceAuthorityRequest
+	(*ReplaceAuthorityResponse)(nil),   // 56: cairn.v1.ReplaceAuthorityResponse
+	(*FinishAuthorityRequest)(nil),     // 57: cairn.v1.FinishAuthorityRequest
+	(*FinishAuthorityResponse)(nil),    // 58: cairn.v1.FinishAuthorityResponse
+	(*Node)(nil),                       // 59: cairn.v1.Node
+	(*PhysicalNetwork)(nil),            // 60: cairn.v1.PhysicalNetwork
+	(*CreateNodeTokenRequest)(nil),     // 61: cairn.v1.CreateNodeTokenRequest
+	(*CreateNodeTokenResponse)(nil),    // 62: cairn.v1.CreateNodeTokenResponse
+	(*ListNodeTokensRequest)(nil),      // 63: cairn.v1.ListNodeTokensRequest
+	(*ListNodeTokensResponse)(nil),     // 64: cairn.v1.ListNodeTokensResponse
+	(*NodeToken)(nil),                  // 65: cairn.v1.NodeToken
+	(*DeleteNodeTokenRequest)(nil),     // 66: cairn.v1.DeleteNodeTokenRequest
+	(*DeleteNodeTokenResponse)(nil),    // 67: cairn.v1.DeleteNodeTokenResponse
+	(*ListNodesRequest)(nil),           // 68: cairn.v1.ListNodesRequest
+	(*ListNodesResponse)(nil),          // 69: cairn.v1.ListNodesResponse
+	(*GetNodeRequest)(nil),             // 70: cairn.v1.GetNodeRequest
+	(*GetNodeResponse)(nil),            // 71: cairn.v1.GetNodeResponse
+	(*DrainNodeRequest)(nil),           // 72: cairn.v1.DrainNodeRequest
+	(*DrainNodeResponse)(nil),          // 73: cairn.v1.DrainNodeResponse
+	(*SetNodeMaintenanceRequest)(nil),  // 74: cairn.v1.SetNodeMaintenanceRequest
+	(*SetNodeMaintenanceResponse)(nil), // 75: cairn.v1.SetNodeMaintenanceResponse
+	(*RemoveNodeRequest)(nil),          // 76: cairn.v1.RemoveNodeRequest
+	(*RemoveNodeResponse)(nil),         // 77: cairn.v1.RemoveNodeResponse
+	(*CheckNodeStopRequest)(nil),       // 78: cairn.v1.CheckNodeStopRequest
+	(*CheckNodeStopResponse)(nil),      // 79: cairn.v1.CheckNodeStopResponse
+	(*Pool)(nil),                       // 80: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 81: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 82: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 83: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 84: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 85: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 86: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 87: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 88: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 89: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 90: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 91: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 92: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 93: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 94: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 95: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 96: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 97: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 98: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 99: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 100: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 101: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 102: cairn.v1.Zone
+	nil,                                // 103: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 104: cairn.v1.Condition
+	(*Mutation)(nil),                   // 105: cairn.v1.Mutation
+	(*Read)(nil),                       // 106: cairn.v1.Read
+	(*Task)(nil),                       // 107: cairn.v1.Task
+	(*Fault)(nil),                      // 108: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	94,  // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	104, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	3,   // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
 	2,   // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
-	94,  // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
-	95,  // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	95,  // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	95,  // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	96,  // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
+	104, // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
+	105, // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	105, // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	105, // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	106, // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
 	12,  // 8: cairn.v1.GetSecondNetworkResponse.links:type_name -> cairn.v1.NetworkLink
-	15,  // 9: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	95,  // 10: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
-	20,  // 11: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
-	23,  // 12: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
-	26,  // 13: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
-	27,  // 14: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
-	27,  // 15: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
-	26,  // 16: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
-	30,  // 17: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
-	31,  // 18: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
-	34,  // 19: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
-	39,  // 20: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	95,  // 21: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
-	39,  // 22: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	97,  // 23: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	96,  // 24: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
-	42,  // 25: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	95,  // 26: cairn.v1.RotateKeyRequest.mutation:type_name -> cairn.v1.Mutation
-	95,  // 27: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	95,  // 28: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	93,  // 29: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	94,  // 30: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
-	50,  // 31: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	95,  // 32: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	96,  // 33: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
-	55,  // 34: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	95,  // 35: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	96,  // 36: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
-	49,  // 37: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	96,  // 38: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
-	49,  // 39: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	70,  // 40: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	95,  // 41: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	49,  // 42: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	95,  // 43: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
-	49,  // 44: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	95,  // 45: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	98,  // 46: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	94,  // 47: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	95,  // 48: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 49: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	95,  // 50: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 51: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	96,  // 52: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	70,  // 53: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	96,  // 54: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	70,  // 55: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	95,  // 56: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 57: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	95,  // 58: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	70,  // 59: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	87,  // 60: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	95,  // 61: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	87,  // 62: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	97,  // 63: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	88,  // 64: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	89,  // 65: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	96,  // 66: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	92,  // 67: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	13,  // 68: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,   // 69: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	4,   // 70: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
-	6,   // 71: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
-	8,   // 72: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
-	10,  // 73: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
-	16,  // 74: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	18,  // 75: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	21,  // 76: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	24,  // 77: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	28,  // 78: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	32,  // 79: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	35,  // 80: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	37,  // 81: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	40,  // 82: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	45,  // 83: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	47,  // 84: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	43,  // 85: cairn.v1.ClusterService.RotateKey:input_type -> cairn.v1.RotateKeyRequest
-	90,  // 86: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	51,  // 87: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	53,  // 88: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	56,  // 89: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	58,  // 90: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	60,  // 91: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	62,  // 92: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	64,  // 93: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	66,  // 94: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	68,  // 95: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	75,  // 96: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	77,  // 97: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	71,  // 98: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	73,  // 99: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	79,  // 100: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	81,  // 101: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	83,  // 102: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	85,  // 103: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	14,  // 104: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,   // 105: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	5,   // 106: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
-	7,   // 107: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
-	9,   // 108: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
-	11,  // 109: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
-	17,  // 110: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	19,  // 111: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	22,  // 112: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	25,  // 113: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	29,  // 114: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	33,  // 115: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	36,  // 116: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	38,  // 117: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	41,  // 118: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	46,  // 119: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	48,  // 120: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	44,  // 121: cairn.v1.ClusterService.RotateKey:output_type -> cairn.v1.RotateKeyResponse
-	91,  // 122: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	52,  // 123: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	54,  // 124: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	57,  // 125: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	59,  // 126: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	61,  // 127: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	63,  // 128: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	65,  // 129: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	67,  // 130: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	69,  // 131: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	76,  // 132: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	78,  // 133: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	72,  // 134: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	74,  // 135: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	80,  // 136: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	82,  // 137: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	84,  // 138: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	86,  // 139: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	104, // [104:140] is the sub-list for method output_type
-	68,  // [68:104] is the sub-list for method input_type
-	68,  // [68:68] is the sub-list for extension type_name
-	68,  // [68:68] is the sub-list for extension extendee
-	0,   // [0:68] is the sub-list for field type_name
+	105, // 9: cairn.v1.LockClusterRequest.mutation:type_name -> cairn.v1.Mutation
+	13,  // 10: cairn.v1.LockClusterRequest.recovery_key:type_name -> cairn.v1.RecoveryKey
+	13,  // 11: cairn.v1.GetClusterLockResponse.recovery_key:type_name -> cairn.v1.RecoveryKey
+	18,  // 12: cairn.v1.GetClusterLockResponse.nodes:type_name -> cairn.v1.NodeLock
+	105, // 13: cairn.v1.ReplaceRecoveryKeyRequest.mutation:type_name -> cairn.v1.Mutation
+	13,  // 14: cairn.v1.ReplaceRecoveryKeyRequest.recovery_key:type_name -> cairn.v1.RecoveryKey
+	105, // 15: cairn.v1.RebindNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	25,  // 16: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
+	105, // 17: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	30,  // 18: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
+	33,  // 19: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
+	36,  // 20: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
+	37,  // 21: cairn.v1.GetActivityResponse.busiest:type_name -> cairn.v1.ShareActivity
+	37,  // 22: cairn.v1.GetActivityResponse.fullest:type_name -> cairn.v1.ShareActivity
+	36,  // 23: cairn.v1.ShareActivity.rates:type_name -> cairn.v1.IORates
+	40,  // 24: cairn.v1.ExplainPlacementResponse.verdicts:type_name -> cairn.v1.PlacementVerdict
+	41,  // 25: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
+	44,  // 26: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
+	49,  // 27: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	105, // 28: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	49,  // 29: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
+	107, // 30: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	106, // 31: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	52,  // 32: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
+	105, // 33: cairn.v1.RotateKeyRequest.mutation:type_name -> cairn.v1.Mutation
+	105, // 34: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	105, // 35: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	103, // 36: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	104, // 37: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	60,  // 38: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
+	105, // 39: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	106, // 40: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	65,  // 41: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
+	105, // 42: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	106, // 43: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	59,  // 44: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
+	106, // 45: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	59,  // 46: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
+	80,  // 47: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	105, // 48: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	59,  // 49: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
+	105, // 50: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	59,  // 51: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
+	105, // 52: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	108, // 53: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	104, // 54: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	105, // 55: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	80,  // 56: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	105, // 57: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	80,  // 58: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	106, // 59: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	80,  // 60: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	106, // 61: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	80,  // 62: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	105, // 63: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	80,  // 64: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	105, // 65: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	80,  // 66: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	97,  // 67: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	105, // 68: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	97,  // 69: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	107, // 70: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	98,  // 71: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	99,  // 72: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	106, // 73: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	102, // 74: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	23,  // 75: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,   // 76: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	4,   // 77: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	6,   // 78: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	8,   // 79: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
+	10,  // 80: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
+	26,  // 81: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	28,  // 82: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	31,  // 83: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	34,  // 84: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	38,  // 85: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	42,  // 86: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	45,  // 87: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	47,  // 88: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	50,  // 89: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	55,  // 90: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	57,  // 91: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	53,  // 92: cairn.v1.ClusterService.RotateKey:input_type -> cairn.v1.RotateKeyRequest
+	14,  // 93: cairn.v1.ClusterService.LockCluster:input_type -> cairn.v1.LockClusterRequest
+	16,  // 94: cairn.v1.ClusterService.GetClusterLock:input_type -> cairn.v1.GetClusterLockRequest
+	19,  // 95: cairn.v1.ClusterService.ReplaceRecoveryKey:input_type -> cairn.v1.ReplaceRecoveryKeyRequest
+	21,  // 96: cairn.v1.ClusterService.RebindNode:input_type -> cairn.v1.RebindNodeRequest
+	100, // 97: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	61,  // 98: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	63,  // 99: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	66,  // 100: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	68,  // 101: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	70,  // 102: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	72,  // 103: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	74,  // 104: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	76,  // 105: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	78,  // 106: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	85,  // 107: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	87,  // 108: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	81,  // 109: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	83,  // 110: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	89,  // 111: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	91,  // 112: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	93,  // 113: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	95,  // 114: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	24,  // 115: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,   // 116: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	5,   // 117: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	7,   // 118: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	9,   // 119: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
+	11,  // 120: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
+	27,  // 121: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	29,  // 122: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	32,  // 123: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	35,  // 124: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	39,  // 125: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	43,  // 126: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	46,  // 127: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	48,  // 128: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	51,  // 129: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	56,  // 130: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	58,  // 131: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	54,  // 132: cairn.v1.ClusterService.RotateKey:output_type -> cairn.v1.RotateKeyResponse
+	15,  // 133: cairn.v1.ClusterService.LockCluster:output_type -> cairn.v1.LockClusterResponse
+	17,  // 134: cairn.v1.ClusterService.GetClusterLock:output_type -> cairn.v1.GetClusterLockResponse
+	20,  // 135: cairn.v1.ClusterService.ReplaceRecoveryKey:output_type -> cairn.v1.ReplaceRecoveryKeyResponse
+	22,  // 136: cairn.v1.ClusterService.RebindNode:output_type -> cairn.v1.RebindNodeResponse
+	101, // 137: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	62,  // 138: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	64,  // 139: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	67,  // 140: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	69,  // 141: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	71,  // 142: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	73,  // 143: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	75,  // 144: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	77,  // 145: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	79,  // 146: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	86,  // 147: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	88,  // 148: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	82,  // 149: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	84,  // 150: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	90,  // 151: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	92,  // 152: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	94,  // 153: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	96,  // 154: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	115, // [115:155] is the sub-list for method output_type
+	75,  // [75:115] is the sub-list for method input_type
+	75,  // [75:75] is the sub-list for extension type_name
+	75,  // [75:75] is the sub-list for extension extendee
+	0,   // [0:75] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -7055,7 +7627,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   94,
+			NumMessages:   104,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

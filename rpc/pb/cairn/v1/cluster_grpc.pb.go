@@ -37,6 +37,10 @@ const (
 	ClusterService_ReplaceAuthority_FullMethodName   = "/cairn.v1.ClusterService/ReplaceAuthority"
 	ClusterService_FinishAuthority_FullMethodName    = "/cairn.v1.ClusterService/FinishAuthority"
 	ClusterService_RotateKey_FullMethodName          = "/cairn.v1.ClusterService/RotateKey"
+	ClusterService_LockCluster_FullMethodName        = "/cairn.v1.ClusterService/LockCluster"
+	ClusterService_GetClusterLock_FullMethodName     = "/cairn.v1.ClusterService/GetClusterLock"
+	ClusterService_ReplaceRecoveryKey_FullMethodName = "/cairn.v1.ClusterService/ReplaceRecoveryKey"
+	ClusterService_RebindNode_FullMethodName         = "/cairn.v1.ClusterService/RebindNode"
 	ClusterService_ListZones_FullMethodName          = "/cairn.v1.ClusterService/ListZones"
 )
 
@@ -96,6 +100,15 @@ type ClusterServiceClient interface {
 	// RotateKey replaces the key that wraps the keys of encrypted volumes, and destroys the old one.
 	// All storage nodes must be up.
 	RotateKey(ctx context.Context, in *RotateKeyRequest, opts ...grpc.CallOption) (*RotateKeyResponse, error)
+	// LockCluster makes all nodes encrypt the keys in their data directories. All nodes must be up,
+	// and their unlock commands must work. It cannot be undone.
+	LockCluster(ctx context.Context, in *LockClusterRequest, opts ...grpc.CallOption) (*LockClusterResponse, error)
+	// GetClusterLock returns the recovery key, and which nodes are locked.
+	GetClusterLock(ctx context.Context, in *GetClusterLockRequest, opts ...grpc.CallOption) (*GetClusterLockResponse, error)
+	// ReplaceRecoveryKey changes the recovery passphrase of a locked cluster.
+	ReplaceRecoveryKey(ctx context.Context, in *ReplaceRecoveryKeyRequest, opts ...grpc.CallOption) (*ReplaceRecoveryKeyResponse, error)
+	// RebindNode makes the present output of a node's unlock command open its data directory.
+	RebindNode(ctx context.Context, in *RebindNodeRequest, opts ...grpc.CallOption) (*RebindNodeResponse, error)
 	// ListZones returns the zones in which shares can be placed.
 	ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error)
 }
@@ -288,6 +301,46 @@ func (c *clusterServiceClient) RotateKey(ctx context.Context, in *RotateKeyReque
 	return out, nil
 }
 
+func (c *clusterServiceClient) LockCluster(ctx context.Context, in *LockClusterRequest, opts ...grpc.CallOption) (*LockClusterResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockClusterResponse)
+	err := c.cc.Invoke(ctx, ClusterService_LockCluster_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) GetClusterLock(ctx context.Context, in *GetClusterLockRequest, opts ...grpc.CallOption) (*GetClusterLockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetClusterLockResponse)
+	err := c.cc.Invoke(ctx, ClusterService_GetClusterLock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) ReplaceRecoveryKey(ctx context.Context, in *ReplaceRecoveryKeyRequest, opts ...grpc.CallOption) (*ReplaceRecoveryKeyResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ReplaceRecoveryKeyResponse)
+	err := c.cc.Invoke(ctx, ClusterService_ReplaceRecoveryKey_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *clusterServiceClient) RebindNode(ctx context.Context, in *RebindNodeRequest, opts ...grpc.CallOption) (*RebindNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RebindNodeResponse)
+	err := c.cc.Invoke(ctx, ClusterService_RebindNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *clusterServiceClient) ListZones(ctx context.Context, in *ListZonesRequest, opts ...grpc.CallOption) (*ListZonesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListZonesResponse)
@@ -354,6 +407,15 @@ type ClusterServiceServer interface {
 	// RotateKey replaces the key that wraps the keys of encrypted volumes, and destroys the old one.
 	// All storage nodes must be up.
 	RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error)
+	// LockCluster makes all nodes encrypt the keys in their data directories. All nodes must be up,
+	// and their unlock commands must work. It cannot be undone.
+	LockCluster(context.Context, *LockClusterRequest) (*LockClusterResponse, error)
+	// GetClusterLock returns the recovery key, and which nodes are locked.
+	GetClusterLock(context.Context, *GetClusterLockRequest) (*GetClusterLockResponse, error)
+	// ReplaceRecoveryKey changes the recovery passphrase of a locked cluster.
+	ReplaceRecoveryKey(context.Context, *ReplaceRecoveryKeyRequest) (*ReplaceRecoveryKeyResponse, error)
+	// RebindNode makes the present output of a node's unlock command open its data directory.
+	RebindNode(context.Context, *RebindNodeRequest) (*RebindNodeResponse, error)
 	// ListZones returns the zones in which shares can be placed.
 	ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
@@ -419,6 +481,18 @@ func (UnimplementedClusterServiceServer) FinishAuthority(context.Context, *Finis
 }
 func (UnimplementedClusterServiceServer) RotateKey(context.Context, *RotateKeyRequest) (*RotateKeyResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RotateKey not implemented")
+}
+func (UnimplementedClusterServiceServer) LockCluster(context.Context, *LockClusterRequest) (*LockClusterResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LockCluster not implemented")
+}
+func (UnimplementedClusterServiceServer) GetClusterLock(context.Context, *GetClusterLockRequest) (*GetClusterLockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetClusterLock not implemented")
+}
+func (UnimplementedClusterServiceServer) ReplaceRecoveryKey(context.Context, *ReplaceRecoveryKeyRequest) (*ReplaceRecoveryKeyResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ReplaceRecoveryKey not implemented")
+}
+func (UnimplementedClusterServiceServer) RebindNode(context.Context, *RebindNodeRequest) (*RebindNodeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RebindNode not implemented")
 }
 func (UnimplementedClusterServiceServer) ListZones(context.Context, *ListZonesRequest) (*ListZonesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListZones not implemented")
@@ -768,6 +842,78 @@ func _ClusterService_RotateKey_Handler(srv interface{}, ctx context.Context, dec
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ClusterService_LockCluster_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockClusterRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).LockCluster(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_LockCluster_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).LockCluster(ctx, req.(*LockClusterRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_GetClusterLock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetClusterLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).GetClusterLock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_GetClusterLock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).GetClusterLock(ctx, req.(*GetClusterLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_ReplaceRecoveryKey_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ReplaceRecoveryKeyRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).ReplaceRecoveryKey(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_ReplaceRecoveryKey_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).ReplaceRecoveryKey(ctx, req.(*ReplaceRecoveryKeyRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _ClusterService_RebindNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RebindNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ClusterServiceServer).RebindNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ClusterService_RebindNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ClusterServiceServer).RebindNode(ctx, req.(*RebindNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _ClusterService_ListZones_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListZonesRequest)
 	if err := dec(in); err != nil {
@@ -864,6 +1010,22 @@ var ClusterService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "RotateKey",
 			Handler:    _ClusterService_RotateKey_Handler,
+		},
+		{
+			MethodName: "LockCluster",
+			Handler:    _ClusterService_LockCluster_Handler,
+		},
+		{
+			MethodName: "GetClusterLock",
+			Handler:    _ClusterService_GetClusterLock_Handler,
+		},
+		{
+			MethodName: "ReplaceRecoveryKey",
+			Handler:    _ClusterService_ReplaceRecoveryKey_Handler,
+		},
+		{
+			MethodName: "RebindNode",
+			Handler:    _ClusterService_RebindNode_Handler,
 		},
 		{
 			MethodName: "ListZones",

@@ -1206,8 +1206,10 @@ type JoinRequest struct {
 	// A witness sets this instead of certificate_request. A leader of release 0.5.0 then rejects the
 	// request, instead of sending the cluster's keys.
 	WitnessCertificateRequest []byte `protobuf:"bytes,7,opt,name=witness_certificate_request,json=witnessCertificateRequest,proto3" json:"witness_certificate_request,omitempty"`
-	unknownFields             protoimpl.UnknownFields
-	sizeCache                 protoimpl.SizeCache
+	// True if the machine's unlock command works. A locked cluster rejects any other machine.
+	CanLock       bool `protobuf:"varint,8,opt,name=can_lock,json=canLock,proto3" json:"can_lock,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinRequest) Reset() {
@@ -1289,6 +1291,13 @@ func (x *JoinRequest) GetWitnessCertificateRequest() []byte {
 	return nil
 }
 
+func (x *JoinRequest) GetCanLock() bool {
+	if x != nil {
+		return x.CanLock
+	}
+	return false
+}
+
 // JoinResponse holds the credentials and settings that a new node needs.
 type JoinResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1311,8 +1320,13 @@ type JoinResponse struct {
 	RegisterPools []byte `protobuf:"bytes,11,opt,name=register_pools,json=registerPools,proto3" json:"register_pools,omitempty"`
 	// True if the leader knows witnesses. It is also set in a rejection.
 	SupportsWitness bool `protobuf:"varint,12,opt,name=supports_witness,json=supportsWitness,proto3" json:"supports_witness,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// The two parts of the recovery key, if the cluster is locked.
+	RecoveryPublic string `protobuf:"bytes,13,opt,name=recovery_public,json=recoveryPublic,proto3" json:"recovery_public,omitempty"`
+	RecoverySealed string `protobuf:"bytes,14,opt,name=recovery_sealed,json=recoverySealed,proto3" json:"recovery_sealed,omitempty"`
+	// Set in the rejection of a request without can_lock, if its token is still unused.
+	NeedsLock     bool `protobuf:"varint,15,opt,name=needs_lock,json=needsLock,proto3" json:"needs_lock,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *JoinResponse) Reset() {
@@ -1425,6 +1439,27 @@ func (x *JoinResponse) GetRegisterPools() []byte {
 func (x *JoinResponse) GetSupportsWitness() bool {
 	if x != nil {
 		return x.SupportsWitness
+	}
+	return false
+}
+
+func (x *JoinResponse) GetRecoveryPublic() string {
+	if x != nil {
+		return x.RecoveryPublic
+	}
+	return ""
+}
+
+func (x *JoinResponse) GetRecoverySealed() string {
+	if x != nil {
+		return x.RecoverySealed
+	}
+	return ""
+}
+
+func (x *JoinResponse) GetNeedsLock() bool {
+	if x != nil {
+		return x.NeedsLock
 	}
 	return false
 }
@@ -2183,7 +2218,7 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\twall_time\x18\x03 \x01(\x03R\bwallTime\x120\n" +
 	"\aprocess\x18\x04 \x01(\v2\x16.cairn.peer.v1.ProcessR\aprocess\"(\n" +
 	"\x10AnnounceResponse\x12\x14\n" +
-	"\x05index\x18\x01 \x01(\x04R\x05index\"\x90\x02\n" +
+	"\x05index\x18\x01 \x01(\x04R\x05index\"\xab\x02\n" +
 	"\vJoinRequest\x12\x19\n" +
 	"\btoken_id\x18\x01 \x01(\tR\atokenId\x12\x1b\n" +
 	"\x06secret\x18\x02 \x01(\fB\x03\x80\x01\x01R\x06secret\x12/\n" +
@@ -2191,7 +2226,8 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\twall_time\x18\x04 \x01(\x03R\bwallTime\x12'\n" +
 	"\x0fcommand_version\x18\x05 \x01(\rR\x0ecommandVersion\x12\x12\n" +
 	"\x04name\x18\x06 \x01(\tR\x04name\x12>\n" +
-	"\x1bwitness_certificate_request\x18\a \x01(\fR\x19witnessCertificateRequest\"\x81\x04\n" +
+	"\x1bwitness_certificate_request\x18\a \x01(\fR\x19witnessCertificateRequest\x12\x19\n" +
+	"\bcan_lock\x18\b \x01(\bR\acanLock\"\xf7\x04\n" +
 	"\fJoinResponse\x12 \n" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12:\n" +
 	"\x19authority_certificate_pem\x18\x02 \x01(\fR\x17authorityCertificatePem\x12/\n" +
@@ -2207,7 +2243,11 @@ const file_cairn_peer_v1_peer_proto_rawDesc = "" +
 	"\bpatience\x18\n" +
 	" \x01(\rR\bpatience\x12%\n" +
 	"\x0eregister_pools\x18\v \x01(\fR\rregisterPools\x12)\n" +
-	"\x10supports_witness\x18\f \x01(\bR\x0fsupportsWitness\"w\n" +
+	"\x10supports_witness\x18\f \x01(\bR\x0fsupportsWitness\x12'\n" +
+	"\x0frecovery_public\x18\r \x01(\tR\x0erecoveryPublic\x12,\n" +
+	"\x0frecovery_sealed\x18\x0e \x01(\tB\x03\x80\x01\x01R\x0erecoverySealed\x12\x1d\n" +
+	"\n" +
+	"needs_lock\x18\x0f \x01(\bR\tneedsLock\"w\n" +
 	"\vClusterInfo\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12%\n" +
