@@ -85,6 +85,9 @@ const (
 	CauseNeedsCopy Cause = "NEEDS_COPY"
 	// That copy would delete snapshots, and the request lacks `delete_snapshots`. Reason: PRECONDITION.
 	CauseCopyDeletes Cause = "COPY_DELETES_SNAPSHOTS"
+	// The backup is of encrypted data, the target is not encrypted, and the request lacks
+	// `allow_unencrypted`. Reason: PRECONDITION.
+	CauseDropsEncryption Cause = "DROPS_ENCRYPTION"
 	// The replica has data that no other replica has. Reason: IN_USE.
 	CauseDiverged Cause = "DIVERGED"
 	// The replica was active before a failover, and its node has not reported whether it has
@@ -155,6 +158,7 @@ func Causes() map[Cause][]string {
 		CauseNeedsConversion:   {"resource", "project"},
 		CauseNeedsCopy:         {"resource", "size", "project"},
 		CauseCopyDeletes:       nil,
+		CauseDropsEncryption:   nil,
 		CauseDiverged:          {"resource", "project"},
 		CauseMayHaveDiverged:   {"node"},
 		CauseReplicaCorrupt:    {"resource", "node", "project"},

@@ -153,6 +153,9 @@ func checkNoDanglingReferences(t rapid.TB, v *View) {
 		if t1 := v.Type(s.Type); t1 == nil || t1.Retired && s.Bin.At == 0 {
 			t.Errorf("share %s has type %s: %+v", s.ID, s.Type, t1)
 		}
+		if s.IsEncrypted() && v.VolumeKey(s.Key) == nil {
+			t.Errorf("share %s has lost its key", s.ID)
+		}
 		if g := v.Group(s.Group); s.Group != "" && (g == nil || g.Project != s.Project || s.Status == cairn.StatusDeleting) {
 			t.Errorf("share %s is %s, and in group %s: %+v", s.ID, s.Status, s.Group, g)
 		}

@@ -27,7 +27,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 	},
 	"finish-rebalance": func(_ *story, a *args) Command { return &FinishRebalance{cairn.TaskID(a.positionalArg(0))} },
 	"retype": func(s *story, a *args) Command {
-		c := &RetypeShare{Share: cairn.ShareID(a.positionalArg(0)), Type: a.positionalArg(1), Held: a.hasFlag("held"), AnyType: a.hasFlag("any-type")}
+		c := &RetypeShare{Share: cairn.ShareID(a.positionalArg(0)), Type: a.positionalArg(1), Held: a.hasFlag("held"), AnyType: a.hasFlag("any-type"), Key: takeNewKey(a)}
 		if pool := a.takeValue("to", ""); pool != "" {
 			c.Task, c.To = s.nextTaskID(a), Placement{cairn.ReplicaID(a.takeValue("replica", "r-next")), cairn.PoolID(pool)}
 		}

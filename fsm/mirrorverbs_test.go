@@ -10,6 +10,7 @@ import (
 // mirrorVerbs maps the test script verbs of a primary to their command builders. They use the
 // current node, epoch and version, unless arguments override them.
 var mirrorVerbs = map[string]func(*story, *args) Command{
+	"first-wrapping-key": func(*story, *args) Command { return &SetWrappingKey{Next: testWrappingKey} },
 	"claim": func(s *story, a *args) Command {
 		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
 		return &ClaimMirrors{Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Epoch: r.Epoch - uint64(a.takeInt("epochs-behind"))}

@@ -479,11 +479,13 @@ func (s *story) buildCreateShare(a *args) Command {
 		Adopt:    a.takeValue("adopt", ""),
 		Group:    cairn.GroupID(a.takeValue("group", "")),
 		AnyType:  a.hasFlag("any-type"),
+		Key:      takeNewKey(a),
 	}
 	if c.Adopt != "" {
 		c.Task = s.nextTaskID(a)
 	}
 	c.Found.Epoch, c.Found.IsOnVolume = uint64(a.takeInt("found")), a.hasFlag("on-volume")
+	c.Found.Key = cairn.VolumeKeyID(a.takeValue("found-key", ""))
 	for _, name := range strings.FieldsFunc(a.takeValue("snapshots", ""), func(r rune) bool { return r == ',' }) {
 		c.Found.Snapshots = append(c.Found.Snapshots, FoundSnapshot{ID: cairn.SnapshotID("p-" + name), Name: name, CutAt: second})
 	}

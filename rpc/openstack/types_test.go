@@ -33,10 +33,10 @@ func TestTypes(t *testing.T) {
 	const encryption = `{"encryption": {"provider": "luks", "control_location": "front-end"}}`
 
 	// An encrypted type never yields a plain volume, whatever else changes.
-	secret := c.createVolumeType("secret", "")
+	secret := c.createVolumeType("secret", `, "extra_specs": {"replication_type": "dr"}`)
 	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/encryption", encryption)
 	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/extra_specs", `{"extra_specs": {"placement:filter": "true"}}`)
-	if err := create("v", secret); !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), "does not encrypt") {
+	if err := create("v", secret); !errors.Is(err, cairn.ErrCapacity) || !strings.Contains(err.Error(), "cannot be encrypted") {
 		t.Errorf("volume of an encrypted type: %v", err)
 	}
 	c.admin.expect(202, "DELETE /volume/v3/types/"+secret+"/encryption/provider", "")
@@ -91,10 +91,26 @@ func TestTypes(t *testing.T) {
 	}
 }
 
+func TestEncryptionRecordEncryptsVolumes(t *testing.T) {
+	t.Parallel()
+	c := startCloud(t)
+	ann, secret := c.member("ann"), "/volume/v3/types/"+c.createVolumeType("secret", "")+"/encryption"
+	c.admin.expect(200, "POST "+secret, `{"encryption": {"provider": "luks", "control_location": "front-end"}}`)
+	volume := "/volume/v3/volumes/" + ann.expect(202, "POST /volume/v3/volumes", `{"volume": {"size": 1, "volume_type": "secret"}}`).get("volume.id")
+	ann.awaitField(volume, "volume.status", "available")
+	if got := ann.expect(200, "GET "+volume, ""); got.get("volume.encrypted") != "true" {
+		t.Errorf("the volume is %s", got.body)
+	}
+	if got := ann.expect(400, "POST "+volume+"/action", `{"os-volume_upload_image": {"image_name": "copy"}}`); !strings.Contains(got.body, "is encrypted") {
+		t.Errorf("its upload returns %s", got.body)
+	}
+	c.admin.expect(400, "DELETE "+secret+"/provider", "")
+}
+
 func TestEncryptedTypeIsRejectedWithoutItsFilter(t *testing.T) {
 	t.Parallel()
 	c := startBackupCloud(t)
-	ann, secret := c.member("ann"), c.createVolumeType("secret", "")
+	ann, secret := c.member("ann"), c.createVolumeType("secret", `, "extra_specs": {"replication_type": "dr"}`)
 	c.admin.expect(200, "POST /volume/v3/types/"+secret+"/encryption", `{"encryption": {"provider": "luks", "control_location": "front-end"}}`)
 	_, err := c.api.Types().UpdateType(t.Context(), &pb.UpdateTypeRequest{Type: secret, RemoveSpecs: []string{"placement:filter"}})
 	c.must(err)

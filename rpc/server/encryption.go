@@ -29,6 +29,5 @@ func checkKeepsEncryption(req *pb.RestoreBackupRequest, from *pb.Backup, to *cai
 	if !from.GetEncrypted() || to.IsEncrypted() || req.GetAllowUnencrypted() {
 		return nil
 	}
-	return fmt.Errorf("backup %s: is of encrypted data, and type %s is not encrypted; use a type with %s=true, or allow an unencrypted restore: %w",
-		from.GetId(), to.Name, cairn.SpecEncrypted, cairn.ErrPrecondition)
+	return cairn.CauseDropsEncryption.Wrap(fmt.Errorf("backup %s: is of encrypted data, and type %s is not encrypted: %w", from.GetId(), to.Name, cairn.ErrPrecondition))
 }

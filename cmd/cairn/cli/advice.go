@@ -46,6 +46,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseNeedsConversion:   "see: `cairn share set {resource} --type local-share --dry-run --project {project}`",
 	cairn.CauseNeedsCopy:         "see: `cairn share extend {resource} {size}B --copy --dry-run --project {project}`",
 	cairn.CauseCopyDeletes:       "add --snapshots",
+	cairn.CauseDropsEncryption:   "choose an encrypted type, or add --allow-unencrypted",
 	cairn.CauseDiverged:          "see: `cairn replica list {resource} --diverged --project {project}`",
 	cairn.CauseMayHaveDiverged:   "if node {node} is lost, `cairn replica remove --force` gives up those writes",
 	cairn.CauseReplicaCorrupt:    "run: `cairn replica resync {resource} {node} --project {project}`",

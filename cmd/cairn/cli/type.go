@@ -51,7 +51,8 @@ func (a *App) newTypeCreateCmd() *cobra.Command {
 		long: `Create a share type. Its extra specs are those of Manila: driver, snapshot_support, create_share_from_snapshot_support,
 revert_to_snapshot_support, mount_snapshot_support, and replication_type (dr, or readable: clients can read standbys
 over WebDAV). Features that you omit are disabled. With replication, failover=auto promotes a standby when a node
-fails, and default_replicas=N is the number of replicas of a new share.
+fails, and default_replicas=N is the number of replicas of a new share. With replication_type=sync, encrypted=true
+encrypts each share or volume with a key of its own.
 
 Types for volumes (--format block) also take:
   multiattach=true                 several hosts can attach a volume at the same time

@@ -86,6 +86,9 @@ func listDoubts(s *cairn.Share, b, future located, known cairn.KnownBackup) (dou
 	if b.IsEmpty {
 		doubts = append(doubts, "THAT BACKUP IS EMPTY, and all that was written after it is lost")
 	}
+	if b.Of.IsEncrypted() && !s.IsEncrypted() {
+		doubts = append(doubts, "it was encrypted after this state was saved, and would be restored without encryption")
+	}
 	if isFuture(b.Backup) {
 		doubts = append(doubts, "that date is in the future, so another backup may be newer")
 	} else if future.ID != "" {
