@@ -83,7 +83,7 @@ func TestKeyLivesAsLongAsItsData(t *testing.T) {
 		{"clone is deleted", withClone + "delete-share s-c; report r-c absent", "k", true},
 		{"both are deleted", withClone + deleteE + "delete-share s-c; report r-c absent", "k", false},
 		{"orphaned by a restore", withEncrypted + "delete-share s-e snapshots recycle; restore-state n1 taken=10", "k", true},
-		{"orphaned with its node", withEncrypted + "node n4; pools n4 fast:100GiB:proto~nbd; create-share l type=secret format=block protocol=nbd pool=n4/fast key=kl;" +
+		{"orphaned with its node", withEncrypted + "token t4 n4 expires=9999; use-token t4; node n4 version=11; pools n4 fast:100GiB:proto~nbd; create-share l type=secret format=block protocol=nbd pool=n4/fast key=kl;" +
 			"node-state n4 down; remove-node n4 force", "kl", true},
 		{"conversion runs", converting, "kh", true},
 		{"conversion is cancelled", converting + "cancel s-h", "kh", false},
