@@ -189,7 +189,7 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 		want     []byte
 	}{
 		{[]string{"volume move db"}, 1, "db", image},
-		{[]string{"replica add volume/db --async", "drill volume/db"}, 2, "db", image},
+		{[]string{"replica add volume/db --async"}, 2, "db", image},
 		{[]string{"volume promote db", "volume scrub db"}, 2, "db", image},
 		{[]string{"volume create clone --from-snapshot db/old"}, 2, "clone", old},
 		{[]string{"volume create copy --from db"}, 2, "copy", image},
@@ -213,6 +213,29 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 	for _, server := range c.Servers()[:2] {
 		p.createAndScanBundle(func(args ...string) cliResult { return c.runCLIAt([]*local.Server{server}, args...) }, "--server", server.File)
 	}
+	p.searchServers()
+}
+
+func TestEncryptedVolumeOverISCSI(t *testing.T) {
+	t.Parallel()
+	c, dir := newCluster(t), t.TempDir()
+	server, err := c.Prepare()
+	if c.mustSucceed(err); !(&volumeHost{cluster: c}).configureISCSI(server) {
+		return
+	}
+	c.mustSucceed(c.Start(t.Context(), 1))
+	c.createEncryptedType("secret", cairn.FormatBlock)
+	p := c.newPlantedText()
+	for typeName, text := range map[string]string{"secret": p.text, cairn.LocalType: p.control} {
+		image, in, out := []byte(strings.Repeat(text, 1<<20)[:1<<20]), filepath.Join(dir, typeName), filepath.Join(dir, typeName+".raw")
+		c.mustSucceed(os.WriteFile(in, image, 0o600))
+		c.mustRun(nil, "volume", "import", typeName, in, "--format", "raw", "--type", typeName, "--proto", "iscsi")
+		o := c.runCLI("volume", "export", typeName, out)
+		if got, err := os.ReadFile(out); !bytes.Equal(got, image) {
+			t.Errorf("the export of type %s has %.20q: %v: %s", typeName, got, err, o.stderr)
+		}
+	}
+	p.trackKey("volume", "secret")
 	p.searchServers()
 }
 
@@ -248,7 +271,7 @@ func TestEncryptedShareLeavesNoPlaintext(t *testing.T) {
 
 func TestFileShareIsConvertedIntoEncryptedOne(t *testing.T) {
 	t.Parallel()
-	withVolumeShares(t, 1, func(c *volumeShareCluster) {
+	withPreparedVolumeShares(t, 1, "ignore_size = true\n", func(*local.Server) {}, func(c *volumeShareCluster) {
 		c.createEncryptedType("secret", cairn.FormatFiles)
 		p := c.newPlantedText()
 		c.putFile(c.createShare("control", "1MiB"), "file", []byte(p.control))

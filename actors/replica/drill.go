@@ -221,9 +221,6 @@ func (d *Driller) prepareFailoverDrill(ctx context.Context, id cairn.ReplicaID) 
 	case a.exporter(run.protocol) == nil:
 		return nil, fmt.Errorf("node %s: does not serve %s: %w", a.cfg.Node, run.protocol, cairn.ErrNotSupported)
 	}
-	if _, err := a.openCipher(ctx, want.Share.Key); err != nil { // The drill itself compares ciphertext.
-		return nil, fmt.Errorf("replica %s: %w: %w", id, err, cairn.ErrPrecondition)
-	}
 	if run.object, err = pool.Stat(ctx, id); err != nil {
 		return nil, wrapPoolError("stat", err)
 	}
