@@ -21,8 +21,9 @@ type Cluster struct {
 	// SecondNetwork is the subnet that replication prefers, or empty.
 	SecondNetwork string `json:",omitempty" since:"11"`
 	// WrappingKey is the ID of the key that wraps the keys of volumes, or empty before the first one.
-	WrappingKey   string `json:",omitempty" since:"11"`
-	WrappingKeyAt int64  `json:",omitempty" since:"11"` // when it was created
+	WrappingKey string `json:",omitempty" since:"11"`
+	// WrappingKeyPredatesLock is set until the leader has replaced a key that nodes stored in the clear.
+	WrappingKeyPredatesLock bool `json:",omitempty" since:"11"`
 	// KeyAddedAt is when the last key of a volume was created. Older saved states lack that key.
 	KeyAddedAt int64 `json:",omitempty" since:"11"`
 	// Lock is the zero value until an administrator locks the cluster.

@@ -27,8 +27,11 @@ const (
 // NewVolumeKey returns a random key for a volume, which the caller passes to the state in a command.
 // It must run on the leader, which creates the cluster's first wrapping key if needed.
 func (n *Node) NewVolumeKey(ctx context.Context) (cairn.VolumeKey, error) {
-	if n.View().WrappingKey() == "" {
-		if err := n.createFirstWrappingKey(ctx); err != nil {
+	if needsWrappingKey(n.View().Cluster()) {
+		n.life.wrapping.Lock()
+		err := n.createWrappingKeyIfNeeded(ctx)
+		n.life.wrapping.Unlock()
+		if err != nil {
 			return cairn.VolumeKey{}, err
 		}
 	}
@@ -53,16 +56,19 @@ func (n *Node) OpenVolumeKey(ctx context.Context, key cairn.VolumeKey) ([]byte, 
 	return n.identity.Keyring().Unwrap(key)
 }
 
-// createFirstWrappingKey does not need the nodes that are down, because they have no encrypted data.
-func (n *Node) createFirstWrappingKey(ctx context.Context) error {
-	n.life.wrapping.Lock()
-	defer n.life.wrapping.Unlock()
+func needsWrappingKey(cluster *cairn.Cluster) bool {
+	return cluster.WrappingKey == "" || cluster.WrappingKeyPredatesLock
+}
+
+// createWrappingKeyIfNeeded does not wait for the nodes that are down, which fetch the key when they
+// return. The caller holds life.wrapping.
+func (n *Node) createWrappingKeyIfNeeded(ctx context.Context) error {
 	cluster, err := n.committedClusterRecord(ctx)
-	if err != nil || cluster.WrappingKey != "" {
+	if err != nil || !needsWrappingKey(cluster) {
 		return err
 	}
 	up := slices.DeleteFunc(n.keyHolders(), func(node *cairn.Node) bool { return node.State == cairn.NodeDown && node.ID != n.identity.Node })
-	return n.replaceWrappingKey(ctx, n.internalCommandMeta(), "", up)
+	return n.replaceWrappingKey(ctx, n.internalCommandMeta(), cluster.WrappingKey, up)
 }
 
 // RotateWrappingKey replaces the wrapping key, and returns when all nodes have destroyed the old one.
@@ -176,6 +182,9 @@ func (n *Node) syncKeyring(ctx context.Context) error {
 		defer n.life.wrapping.Unlock()
 		ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Call)
 		defer cancel()
+		if needsWrappingKey(view.Cluster()) {
+			err = cmp.Or(err, n.createWrappingKeyIfNeeded(ctx))
+		}
 		err = cmp.Or(err, n.rewrapVolumeKeys(ctx))
 	}
 	return err

@@ -130,7 +130,7 @@ func (c *ReportLocked) apply(tx *Tx) (string, error) {
 		return string(c.Node), nil
 	}
 	_, err := tx.updateCluster(func(row *cairn.Cluster) {
-		row.Lock.CompletedAt = max(tx.meta.At, 1)
+		row.Lock.CompletedAt, row.WrappingKeyPredatesLock = max(tx.meta.At, 1), row.WrappingKey != ""
 		tx.emitEvent("cluster.lock/completed", "", clusterRef(row), row.Name)
 	})
 	return string(c.Node), err

@@ -11,6 +11,12 @@ import (
 // current node, epoch and version, unless arguments override them.
 var mirrorVerbs = map[string]func(*story, *args) Command{
 	"first-wrapping-key": func(*story, *args) Command { return &SetWrappingKey{Next: testWrappingKey} },
+	"rotate-key": func(_ *story, a *args) Command {
+		return &SetWrappingKey{Previous: a.positionalArg(0), Next: a.positionalArg(1)}
+	},
+	"rewrap": func(_ *story, a *args) Command {
+		return &RewrapVolumeKeys{Keys: []cairn.VolumeKey{{ID: cairn.VolumeKeyID(a.positionalArg(0)), WrappedBy: a.positionalArg(1), Wrapped: []byte("again")}}}
+	},
 	"claim": func(s *story, a *args) Command {
 		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
 		return &ClaimMirrors{Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Epoch: r.Epoch - uint64(a.takeInt("epochs-behind"))}

@@ -100,7 +100,7 @@ func (c *SetWrappingKey) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrUnavailable, "wrapping key: has just been rotated; try again")
 	}
 	return tx.updateCluster(func(row *cairn.Cluster) {
-		row.WrappingKey, row.WrappingKeyAt = c.Next, tx.meta.At
+		row.WrappingKey, row.WrappingKeyPredatesLock = c.Next, false
 		if c.Previous != "" {
 			tx.emitEvent("cluster.key", "", clusterRef(row), row.Name)
 		}
