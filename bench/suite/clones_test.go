@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn"
 )
 
 // benchMirroredClones measures how long it takes until a synchronous clone has three replicas in
@@ -32,7 +34,7 @@ func (r *report) benchMirroredClones(b *testing.B) {
 
 func (c *poolCluster) measureClones(fs fileSystem, sizeMiB, dataMiB int) row {
 	source := fmt.Sprint("source-", sizeMiB)
-	host, err := c.newVolumeDialer(c.attachMirrored(source, sizeMiB).String())()
+	host, err := c.newVolumeDialer(c.attachMirrored(source, cairn.MirroredType, sizeMiB).String())()
 	c.mustSucceed(err)
 	for i := range int64(dataMiB) {
 		c.mustSucceed(host.Write(randomData(mib), i*mib))

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -52,11 +53,11 @@ func (c *contestant) fullVolume(b *testing.B, name string, sizeMiB int) blockVol
 	return c.volumes[name]
 }
 
-// contest compares Cairn with Ceph, and optionally with another Cairn binary.
+// contest compares Cairn with a peer, and optionally with another Cairn binary.
 type contest struct {
 	*report
 	cairn           cairnSystem
-	contestants     []*contestant // Cairn first, then Ceph
+	contestants     []*contestant // Cairn first, then the peer
 	fs              fileSystem
 	rounds, seconds int
 	turnMiB         int // if set, ends the turns of Cairn instead of the time
@@ -207,11 +208,14 @@ func (c contest) profile(b *testing.B, job blockJob, path string) {
 }
 
 // cairnSystem implements blockSystem.
-type cairnSystem struct{ *local.Cluster }
+type cairnSystem struct {
+	*local.Cluster
+	typeName string // of its volumes
+}
 
 func startCairnSystem(b *testing.B, fs fileSystem, executable, launcher string) cairnSystem {
 	b.Helper()
-	return cairnSystem{startConfiguredServers(b, 3, local.Config{Executable: executable, Launcher: launcher, OverSubscriptionPercent: 10000}, fs.mountPool).Cluster}
+	return cairnSystem{startConfiguredServers(b, 3, local.Config{Executable: executable, Launcher: launcher, OverSubscriptionPercent: 10000}, fs.mountPool).Cluster, cairn.MirroredType}
 }
 
 func (c cairnSystem) with(b *testing.B) *processCluster {
@@ -219,7 +223,7 @@ func (c cairnSystem) with(b *testing.B) *processCluster {
 }
 
 func (c cairnSystem) createVolume(b *testing.B, name string, sizeMiB int) blockVolume {
-	location := c.with(b).attachMirrored(name, sizeMiB)
+	location := c.with(b).attachMirrored(name, c.typeName, sizeMiB)
 	c.with(b).awaitReplicasInSync("volume/" + name)
 	ca, err := c.CA()
 	mustSucceed(b, err)

@@ -37,6 +37,7 @@ func (r *report) benchMirrors(b *testing.B) {
 	}
 	b.Run("ceph-slow", func(b *testing.B) { r.benchAgainstCeph(b, slowDisk()) })
 	b.Run("ceph-disk", r.benchDiskReads)
+	b.Run("encrypted", r.benchEncryption)
 	b.Run("clone", r.benchMirroredClones)
 	b.Run("pause", r.benchMirrorPauses)
 	b.Run("rebuild", r.benchRebuild)
@@ -52,9 +53,9 @@ func (s *processCluster) runCLI(args ...string) []byte {
 }
 
 // attachMirrored creates a synchronous volume with three replicas, and returns its URL.
-func (s *processCluster) attachMirrored(name string, sizeMiB int) *url.URL {
+func (s *processCluster) attachMirrored(name, typeName string, sizeMiB int) *url.URL {
 	s.b.Helper()
-	s.runCLI("volume", "create", name, "--type", cairn.MirroredType, "--size", fmt.Sprint(sizeMiB, "MiB"))
+	s.runCLI("volume", "create", name, "--type", typeName, "--size", fmt.Sprint(sizeMiB, "MiB"))
 	var attachment struct {
 		URLs []string `json:"urls"`
 	}
@@ -243,7 +244,7 @@ func tryFio(ctx context.Context, target []string, options string) (blockSample, 
 // through a node that does not fail.
 func (r *report) benchMirrorPauses(b *testing.B) {
 	s := startServers(b, 3, "10GiB", ext4Disk().mountPool)
-	location := s.attachMirrored("bench", mirroredSizeMiB)
+	location := s.attachMirrored("bench", cairn.MirroredType, mirroredSizeMiB)
 	for _, fault := range []struct {
 		title     string
 		isPrimary bool
@@ -301,7 +302,7 @@ func (r *report) benchIdleMirrors(b *testing.B) {
 	server := s.Servers()[0]
 	memoryBefore, cpuBefore := residentMiB(b, server), measureIdleCPU(b, server, 10*time.Second)
 	for i := range volumes {
-		host, err := s.newVolumeDialer(s.attachMirrored(fmt.Sprint("idle-", i), 256).String())()
+		host, err := s.newVolumeDialer(s.attachMirrored(fmt.Sprint("idle-", i), cairn.MirroredType, 256).String())()
 		s.mustSucceed(err)
 		b.Cleanup(func() { _ = host.Close() }) // Its write is durable already.
 		s.mustSucceed(host.Write(randomData(4096), 0))

@@ -240,7 +240,7 @@ func (r *report) benchLargeFile(b *testing.B, executable string) {
 	one := row{title: mirroredShareRow + "writing a large file: rate against a synchronous volume", unit: "×", goal: goalAtLeast(0.8), missAnchor: sharesAnchor}
 	var ours, theirs []float64
 	for i := range c.rounds {
-		volume := cairnSystem{c.Cluster}.createVolume(b, uniqueName(), sizeMiB)
+		volume := cairnSystem{c.Cluster, cairn.MirroredType}.createVolume(b, uniqueName(), sizeMiB)
 		theirs = append(theirs, runFio(b, volume.fio, fmt.Sprintf("--rw=write --bs=1m --iodepth=%d --fsync=%d --end_fsync=1", depth, commitMiB)).perSecond)
 		file, err := client.Open(c.ctx, uniqueName())
 		c.mustSucceed(err)
