@@ -97,13 +97,13 @@ func TestRotationFailsIfOneNodeCannotStoreTheKey(t *testing.T) {
 	c := clustertest.Start(t, 3)
 	key, _ := newVolumeKey(t, c)
 	leader := c.Leader()
-	full := c.Nodes[(c.Index(leader)+1)%3]
-	c.WaitFor("the key on "+full.Name, func() bool { return full.Identity().Keyring().Has(key.WrappedBy) })
-	if err := os.Symlink("/dev/full", filepath.Join(full.DataDir, "identity", "wrapping.json.tmp")); err != nil {
+	faulty := c.Nodes[(c.Index(leader)+1)%3]
+	c.WaitFor("the key on "+faulty.Name, func() bool { return faulty.Identity().Keyring().Has(key.WrappedBy) })
+	if err := os.MkdirAll(filepath.Join(faulty.DataDir, "identity", "wrapping.json.tmp", "obstacle"), 0o700); err != nil {
 		t.Fatal(err)
 	}
 	err := leader.RotateWrappingKey(t.Context(), clustertest.Meta())
-	if err == nil || !strings.Contains(err.Error(), "node "+full.Name) || leader.View().WrappingKey() != key.WrappedBy {
+	if err == nil || !strings.Contains(err.Error(), "node "+faulty.Name) || leader.View().WrappingKey() != key.WrappedBy {
 		t.Errorf("RotateWrappingKey() = %v, and the key is %s; want an error, and still %s", err, leader.View().WrappingKey(), key.WrappedBy)
 	}
 }
