@@ -198,7 +198,11 @@ func (l *valueLister) list(key, docKey string, v reflect.Value) {
 		}
 	case v.Kind() == reflect.Struct:
 		for i := range v.NumField() {
-			name := v.Type().Field(i).Tag.Get("toml") // empty for an embedded struct
+			field := v.Type().Field(i)
+			if !field.IsExported() && !field.Anonymous { // Config has the key of the data directory.
+				continue
+			}
+			name := field.Tag.Get("toml") // empty for an embedded struct
 			l.list(join(key, name), join(docKey, name), v.Field(i))
 		}
 	case v.Kind() == reflect.Map:
