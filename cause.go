@@ -88,6 +88,12 @@ const (
 	// The backup is of encrypted data, the target is not encrypted, and the request lacks
 	// `allow_unencrypted`. Reason: PRECONDITION.
 	CauseDropsEncryption Cause = "DROPS_ENCRYPTION"
+	// The request would delete a [locked](operations/locks.md) snapshot. Reason: PRECONDITION.
+	CauseLocked Cause = "SNAPSHOT_LOCKED"
+	// The request would give up the last working copy of a locked snapshot. Reason: PRECONDITION.
+	CauseLastLockedCopy Cause = "LAST_LOCKED_COPY"
+	// The locks of a snapshot would exceed the cluster's maximum. Reason: PRECONDITION.
+	CauseLockTooLong Cause = "LOCK_TOO_LONG"
 	// The replica has data that no other replica has. Reason: IN_USE.
 	CauseDiverged Cause = "DIVERGED"
 	// The replica was active before a failover, and its node has not reported whether it has
@@ -159,6 +165,9 @@ func Causes() map[Cause][]string {
 		CauseNeedsCopy:         {"resource", "size", "project"},
 		CauseCopyDeletes:       nil,
 		CauseDropsEncryption:   nil,
+		CauseLocked:            {"until"},
+		CauseLastLockedCopy:    {"until"},
+		CauseLockTooLong:       nil,
 		CauseDiverged:          {"resource", "project"},
 		CauseMayHaveDiverged:   {"node"},
 		CauseReplicaCorrupt:    {"resource", "node", "project"},

@@ -1,5 +1,7 @@
 package cairn
 
+import "time"
+
 // Cluster is the singleton row that identifies the cluster.
 type Cluster struct {
 	ID            ClusterID
@@ -28,6 +30,8 @@ type Cluster struct {
 	KeyAddedAt int64 `json:",omitempty" since:"11"`
 	// Lock is the zero value until an administrator locks the cluster.
 	Lock ClusterLock `json:",omitzero" since:"11"`
+	// MaxLock replaces DefaultMaxLock, unless it is 0.
+	MaxLock time.Duration `json:",omitempty" since:"11"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

@@ -1,6 +1,9 @@
 package cairn
 
-import "cmp"
+import (
+	"cmp"
+	"time"
+)
 
 // Group is a consistency group: a set of shares and volumes in one project that can be snapshotted
 // at a single point in time. Members refer to their group through Share.Group.
@@ -84,6 +87,8 @@ type GroupSnapshot struct {
 	// Order numbers a group's snapshots in request order. It is 0 if an earlier version created the
 	// group snapshot.
 	Order uint64 `json:",omitempty" since:"10"`
+	// LockedFor is the duration of the lock with which the members' snapshots were created.
+	LockedFor time.Duration `json:",omitempty" since:"11"`
 }
 
 // Compare orders the snapshots of one group from oldest to newest.

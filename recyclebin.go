@@ -16,6 +16,9 @@ type Bin struct {
 	Closed bool
 	// Opened is true if the share was restored from the recycle bin but is not exported yet.
 	Opened bool
+	// HasLocks is true while the share has locked snapshots. It cannot be purged then, and so it
+	// counts against quotas and capacity.
+	HasLocks bool `json:",omitempty" since:"11"`
 }
 
 // SpecBin is the extra spec that sets how long deleted shares of a type stay restorable: a duration

@@ -32,7 +32,7 @@ type Share struct {
 	Protected bool `since:"3"`
 	// Backups is the share's backup schedule. The zero value inherits; see BackupPlan.
 	Backups BackupPlan `since:"3"`
-	// Bin is set while the share is in the recycle bin. The share then counts against no quota.
+	// Bin is set while the share is in the recycle bin. See IsCharged for its quota.
 	Bin Bin `since:"3"`
 	// Offer is set while the share is offered for transfer to another project.
 	Offer Offer `since:"3"`

@@ -1,5 +1,7 @@
 package cairn
 
+import "time"
+
 // Snapshot is a point-in-time image of a share.
 type Snapshot struct {
 	ID          SnapshotID
@@ -34,6 +36,11 @@ type Snapshot struct {
 	Creator string `json:",omitempty" since:"8"`
 	// Key is the key of the share, or "" if the snapshot's data is not encrypted.
 	Key VolumeKeyID `json:",omitempty" since:"11"`
+	// LockedUntil is when the snapshot's lock ends, or 0 if it has none.
+	LockedUntil int64 `json:",omitempty" since:"11"`
+	// LockedFor is the sum of all its locks so far. In a request for a new snapshot, it is the
+	// duration of the first one.
+	LockedFor time.Duration `json:",omitempty" since:"11"`
 }
 
 // Ref returns a reference to the snapshot.

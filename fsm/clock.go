@@ -11,8 +11,9 @@ import (
 // are numbered.
 const clockVersion = 10
 
-// RecordClock records Meta.At as the cluster's time. After a jump, it moves the deadlines of the
-// recycle bin by the same amount, so that each deleted share retains the time that it had left.
+// RecordClock records Meta.At as the cluster's time, and ends the locks of snapshots that are due.
+// After a jump, it first moves the locks and the deadlines of the recycle bin by the same amount, so
+// that each retains the time that it had left.
 type RecordClock struct{}
 
 func (*RecordClock) opCode() Op                { return OpRecordClock }
@@ -23,6 +24,7 @@ func (*RecordClock) apply(tx *Tx) (string, error) {
 		if now := tx.meta.At; row.Clock.IsJump(now) {
 			row.Clock.Jump, row.Clock.JumpedAt = now-row.Clock.At, now
 			tx.shiftRecycleBin(row.Clock.Jump)
+			tx.shiftLocks(row.Clock.Jump)
 			if row.Clock.Jump > 0 {
 				tx.emitEvent("cluster.clock/ahead", "", clusterRef(row), row.Clock.Jump)
 			} else {
@@ -30,6 +32,7 @@ func (*RecordClock) apply(tx *Tx) (string, error) {
 			}
 		}
 		row.Clock.At = tx.meta.At
+		tx.endDueLocks()
 	})
 }
 
@@ -44,13 +47,21 @@ func (tx *Tx) shiftRecycleBin(by int64) {
 	}
 }
 
-// recycleDeadline returns the Bin.Until of a share that is deleted now. After a jump that is not
-// recorded yet, it counts from the record, because RecordClock will move this deadline too.
-func (tx *Tx) recycleDeadline(s *cairn.Share, retainFor time.Duration) int64 {
-	if clock := tx.Clock(); clock.IsJump(tx.meta.At) && !s.IsCachedImage {
-		return clock.At + int64(retainFor)
+// trustedTime returns the time from which a deadline counts. After a jump that is not recorded yet,
+// that is the record, because RecordClock will move the deadline too.
+func (tx *Tx) trustedTime() int64 {
+	if clock := tx.Clock(); clock.IsJump(tx.meta.At) {
+		return clock.At
 	}
-	return tx.meta.At + int64(retainFor)
+	return tx.meta.At
+}
+
+// recycleDeadline returns the Bin.Until of a share that is deleted now.
+func (tx *Tx) recycleDeadline(s *cairn.Share, retainFor time.Duration) int64 {
+	if s.IsCachedImage {
+		return tx.meta.At + int64(retainFor)
+	}
+	return max(tx.trustedTime()+int64(retainFor), tx.LockedUntil(s.ID))
 }
 
 // Clock returns the last recorded reading of the leader's clock, or the zero value.

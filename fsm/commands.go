@@ -41,6 +41,8 @@ const (
 	OpSetSchedule      Op = 34
 	OpCutScheduled     Op = 35
 	OpExpireSnapshot   Op = 36
+	OpLockSnapshot     Op = 75
+	OpSetMaxLock       Op = 76
 	OpAllowAccess      Op = 40
 	OpDenyAccess       Op = 41
 	OpSetAccess        Op = 42
@@ -276,6 +278,8 @@ var ops = map[Op]func() Command{
 	OpSetSchedule:      func() Command { return new(SetSchedule) },
 	OpCutScheduled:     func() Command { return new(CutScheduled) },
 	OpExpireSnapshot:   func() Command { return new(ExpireSnapshot) },
+	OpLockSnapshot:     func() Command { return new(LockSnapshot) },
+	OpSetMaxLock:       func() Command { return new(SetMaxLock) },
 	OpAllowAccess:      func() Command { return new(AllowAccess) },
 	OpDenyAccess:       func() Command { return new(DenyAccess) },
 	OpSetAccess:        func() Command { return new(SetAccess) },

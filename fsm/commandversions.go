@@ -86,6 +86,8 @@ func Version(c Command) uint32 {
 		introduced = VolumeKeysVersion
 	case OpLockCluster, OpReplaceRecoveryKey, OpReportLocked:
 		introduced = clusterLockVersion
+	case OpLockSnapshot, OpSetMaxLock:
+		introduced = SnapshotLocksVersion
 	case OpRecordClock:
 		introduced = clockVersion
 	case OpRecoverQuorum:

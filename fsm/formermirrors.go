@@ -83,7 +83,7 @@ func (tx *Tx) resolveFormerMirrors(share *cairn.Share, chosen *cairn.Replica, is
 		isResumed := isSameActive && (tx.canResumeDiscard(r) || r.Want.Discard && isUnreported(r))
 		// The state may also lack a retype to synchronous replication.
 		isContained := tx.MirrorSet(share.ID) == nil && hasReportedData(r) && r.Have.History.IsConverted &&
-			chosen.Have.History.Contains(r.Have.History) && !tx.hasDivergedData(r)
+			chosen.Have.History.Contains(r.Have.History) && !tx.hasDivergedData(r) && tx.checkNoLastLockedCopy(r) == nil
 		if shouldDiscard := isCertain && r.ID != chosen.ID && (isResumed || isContained); shouldDiscard != r.Want.Discard {
 			tx.updateDesiredState(r, func(w *cairn.ReplicaWant) { w.Discard = shouldDiscard })
 			if r.State == cairn.ReplicaInSync {

@@ -55,7 +55,7 @@ func (c *CutScheduledGroup) apply(tx *Tx) (string, error) {
 	row.Scheduled = tx.meta.At
 	putRow(tx, tx.groups, &row)
 	create := CreateGroupSnapshot{c.Snapshot, c.Members}
-	create.Snapshot.Scheduled = true
+	create.Snapshot.Scheduled, create.Snapshot.LockedFor = true, group.Schedule.Lock
 	return create.apply(tx)
 }
 

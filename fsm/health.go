@@ -202,7 +202,7 @@ func (v *View) PoolConditions(p *cairn.Pool) []cairn.Condition {
 	case p.Filled > 0:
 		c := cairn.Condition{
 			Health: cairn.HealthDegraded, Reason: cairn.ReasonPoolFull, Since: p.FilledAt,
-			Message: fmt.Sprintf("the pool has reached %d%% of its capacity", p.Filled),
+			Message: fmt.Sprintf("the pool has reached %d%% of its capacity", p.Filled) + v.describeLocksIn(p.ID),
 		}
 		if p.Filled >= poolCritical {
 			c.Health = cairn.HealthAtRisk

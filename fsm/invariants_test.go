@@ -80,6 +80,9 @@ func checkClusterListsConditions(t rapid.TB, v *View) {
 // incrementally, so a missed update shows here.
 func checkUsageMatchesRecount(t rapid.TB, v *View) {
 	t.Helper()
+	isCharged := func(s *cairn.Share) bool {
+		return s.Bin.At == 0 || slices.ContainsFunc(slices.Collect(v.SnapshotsOf(s.ID)), (*cairn.Snapshot).IsLocked)
+	}
 	usage, provisioned := map[cairn.ProjectID]cairn.Usage{}, map[cairn.PoolID]provision{}
 	for s := range scanRows(v.shares, "") {
 		if lacks := int64(v.CountReplicas(s)) < s.DesiredReplicas; lacks != (s.LacksReplicasSince != 0) && s.Status != cairn.StatusDeleting {
@@ -88,7 +91,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 		u := usage[s.Project]
 		for r := range v.ReplicasOf(s.ID) {
 			sum := provisioned[r.Pool]
-			if sum.Pool = r.Pool; s.Bin.At != 0 {
+			if sum.Pool = r.Pool; !isCharged(s) {
 				sum.Binned += max(s.Size, r.Want.Size)
 			} else {
 				sum.Bytes += max(s.Size, r.Want.Size)
@@ -96,7 +99,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 			provisioned[r.Pool] = sum
 			bytes := max(s.Size, r.Want.Size)
 			switch m := v.Move(s.ID); {
-			case s.Bin.At != 0, s.DesiredReplicas > 0 && r.ID != s.Active:
+			case !isCharged(s), s.DesiredReplicas > 0 && r.ID != s.Active:
 				continue
 			case s.DesiredReplicas > 0:
 				bytes *= s.DesiredReplicas
@@ -108,7 +111,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 				u.Volumes.Bytes += bytes
 			}
 		}
-		if s.Bin.At != 0 {
+		if !isCharged(s) {
 			continue
 		}
 		u.Project, u.Shares = s.Project, u.Shares+1
@@ -118,7 +121,7 @@ func checkUsageMatchesRecount(t rapid.TB, v *View) {
 		usage[s.Project] = u
 	}
 	for s := range v.Snapshots("") {
-		if v.Share(s.Share).Bin.At != 0 {
+		if !isCharged(v.Share(s.Share)) {
 			continue
 		}
 		u := usage[s.Project]

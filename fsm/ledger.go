@@ -147,7 +147,7 @@ func (tx *Tx) replaceEntryAndCharges(t *rawTable, key string, next packed.Entry,
 
 func chargesAffectedByShare(old, next *cairn.Share) chargeSource {
 	if old != nil && next != nil && old.Project == next.Project && old.Creator == next.Creator && old.Type == next.Type &&
-		old.Protocol == next.Protocol && old.Size == next.Size && old.Bin.At == next.Bin.At && old.DesiredReplicas == next.DesiredReplicas {
+		old.Protocol == next.Protocol && old.Size == next.Size && old.IsCharged() == next.IsCharged() && old.DesiredReplicas == next.DesiredReplicas {
 		return nil
 	}
 	return chargesOfShareAndSnapshots(cmp.Or(old, next).ID)
@@ -250,7 +250,7 @@ func (v *View) appendSnapshotCharges(charges []charge, s *cairn.Share, snap *cai
 }
 
 func (v *View) appendCharge(charges []charge, s *cairn.Share, user string, item meteredItem, items, bytes int64) []charge {
-	if s.Bin.At != 0 || items == 0 {
+	if !s.IsCharged() || items == 0 {
 		return charges
 	}
 	c := charge{account{s.Project, meter{item: item, isVolume: s.IsVolume()}, user, s.Type}, items, bytes}

@@ -191,7 +191,9 @@ func (c *RemovePool) apply(tx *Tx) (string, error) {
 	}
 	if replicas := slices.Collect(tx.ReplicasIn(old.ID)); len(replicas) > 0 {
 		share, advice := tx.Share(replicas[0].Share), "move or delete it first"
-		if share.Bin.At != 0 {
+		if share.Bin.HasLocks {
+			advice = "it is in the recycle bin and has locked snapshots, so restore and move it first"
+		} else if share.Bin.At != 0 {
 			advice = "it is in the recycle bin, so purge it first"
 		}
 		return "", wrapf(cairn.ErrInUse, "pool %s: has a replica of %s %s/%s (%d in all); %s",
@@ -234,7 +236,7 @@ func (tx *Tx) reserveCapacity(pool *cairn.Pool, project cairn.ProjectID, size in
 
 // releaseCapacity subtracts size bytes of a share from the capacity provisioned on a pool.
 func (tx *Tx) releaseCapacity(s *cairn.Share, id cairn.PoolID, size int64) {
-	if s.Bin.At != 0 {
+	if !s.IsCharged() {
 		tx.addProvisionedBytes(id, 0, -size)
 		return
 	}

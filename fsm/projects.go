@@ -95,6 +95,9 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 	if err := tx.checkBackupPlanUnused(c.ID); err != nil {
 		return "", err
 	}
+	if err := tx.checkNoLocksIn("project "+string(c.ID), func(s *cairn.Share) bool { return s.Project == c.ID }); err != nil {
+		return "", err
+	}
 	for _, user := range slices.Collect(tx.Users()) {
 		if user.Project == c.ID {
 			return "", wrapf(cairn.ErrInUse, "project %s: the certificate of user %s is bound to it; delete that user first", c.ID, user.Name)

@@ -14,6 +14,7 @@ func (*RecoverQuorum) opCode() Op                { return OpRecoverQuorum }
 func (*RecoverQuorum) idempotencyTarget() string { return "cluster" }
 
 func (c *RecoverQuorum) apply(tx *Tx) (string, error) {
+	tx.ignoresSnapshotLocks = true
 	isLost := func(r *cairn.Replica) bool { return slices.Contains(c.Lost, r.Node) }
 	isAffected := func(id cairn.ShareID) bool {
 		return tx.countNodes(id, func(r *cairn.Replica) bool { return isLost(r) && r.Want.Presence == cairn.Present }) > 0

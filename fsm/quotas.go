@@ -203,9 +203,9 @@ func formatMinLimit(format func(int64) string, sum int64) string {
 func (tx *Tx) refundQuota(s *cairn.Share, amounts cairn.Limits) { tx.adjustUsage(s, amounts, -1) }
 
 // adjustUsage adds sign times amounts to the usage of the share's project, without checking limits.
-// Shares in the recycle bin do not count.
+// Shares in the recycle bin count only while they have locks.
 func (tx *Tx) adjustUsage(s *cairn.Share, amounts cairn.Limits, sign int64) {
-	if s.Bin.At != 0 {
+	if !s.IsCharged() {
 		return
 	}
 	row := tx.Usage(s.Project)

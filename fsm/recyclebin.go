@@ -40,9 +40,11 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 		// restored.
 		_ = tx.withSavepoint(func() error { return tx.cancelMove(old, move) })
 	}
-	tx.refundRecycledShare(old)
 	row := *old
-	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.recycleDeadline(old, retainFor)}
+	row.Offer, row.Bin = cairn.Offer{}, cairn.Bin{At: tx.meta.At, Until: tx.recycleDeadline(old, retainFor), HasLocks: tx.hasLockedSnapshots(old.ID)}
+	if !row.IsCharged() {
+		tx.refundRecycledShare(old)
+	}
 	putRow(tx, tx.shares, &row)
 	tx.deleting = append(tx.deleting, row.ID)
 	// Release the service address, so that another share can use it.
@@ -50,7 +52,7 @@ func (tx *Tx) moveToRecycleBin(old *cairn.Share, retainFor time.Duration) {
 	tx.updateAllDesiredStates(row.ID, nil)
 }
 
-// refundRecycledShare releases the quota and capacity of a share whose Bin is about to be set.
+// refundRecycledShare releases the quota and capacity of a share that is about to stop being charged.
 func (tx *Tx) refundRecycledShare(s *cairn.Share) {
 	tx.refundQuota(s, tx.quotaUsageOf(s))
 	for r := range tx.ReplicasOf(s.ID) {
@@ -151,7 +153,7 @@ func (tx *Tx) purgeRecycledToFreeSpace(pool *cairn.Pool, project cairn.ProjectID
 	var recycled []*cairn.Replica
 	size := int64(0)
 	for r := range tx.ReplicasIn(pool.ID) {
-		if s := tx.Share(r.Share); s.Bin.At != 0 && s.Status == cairn.StatusAvailable {
+		if s := tx.Share(r.Share); !s.IsCharged() && s.Status == cairn.StatusAvailable {
 			recycled, size = append(recycled, r), size+reservedBytes(s, r)
 		}
 	}

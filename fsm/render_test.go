@@ -146,6 +146,9 @@ func renderShareTableRow(v *View, c Change) string {
 			if s.Scheduled {
 				diverged += " scheduled"
 			}
+			if s.IsLocked() {
+				diverged += fmt.Sprintf(" locked until %ds", s.LockedUntil/second)
+			}
 			if s.GroupSnapshot != "" {
 				diverged += " in " + string(s.GroupSnapshot)
 			}
@@ -332,6 +335,9 @@ func renderShare(v *View, s *cairn.Share) string {
 	}
 	if s.Bin.At != 0 {
 		text += fmt.Sprintf(", in the bin from %ds to %ds", s.Bin.At/second, s.Bin.Until/second)
+	}
+	if s.Bin.HasLocks {
+		text += " with locks"
 	}
 	if s.Bin.Closed {
 		text += ", which is closed"

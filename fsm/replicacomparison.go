@@ -150,6 +150,9 @@ func (tx *Tx) recordLostReplica(id cairn.ShareID) {
 // certain to be its newest, it continues from its sync point. No replica loses data: each preserves
 // its unique data as a snapshot first.
 func (tx *Tx) continueWith(share *cairn.Share, chosen *cairn.Replica, isCertain bool) {
+	// The recovery must end. A replica that it drops becomes an orphan, and retains its snapshots.
+	defer func(was bool) { tx.ignoresSnapshotLocks = was }(tx.ignoresSnapshotLocks)
+	tx.ignoresSnapshotLocks = true
 	id, row, active := share.ID, *share, tx.Replica(share.Active)
 	replaced := tx.replacedReplicas(share, chosen)
 	row.Restored, row.Recovery = 0, cairn.Recovery{}

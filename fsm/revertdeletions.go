@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -64,10 +65,10 @@ func (tx *Tx) planRevertDeletions(group cairn.GroupID, targets ...*cairn.Snapsho
 	return all, nil
 }
 
-// checkSnapshotHasNoDependents returns an error if clients or other shares use the snapshot. It is
-// stricter than DeleteSnapshot, whose caller has chosen the snapshot.
+// checkSnapshotHasNoDependents returns an error if a lock, clients or other shares need the
+// snapshot. It is stricter than DeleteSnapshot, whose caller has chosen the snapshot.
 func (tx *Tx) checkSnapshotHasNoDependents(snap *cairn.Snapshot) error {
-	if err := tx.checkSnapshotUnused(snap); err != nil {
+	if err := cmp.Or(tx.checkNotLocked(snap), tx.checkSnapshotUnused(snap)); err != nil {
 		return err
 	}
 	if firstRow(tx.RulesOf(snap.Share, snap.ID)) != nil {

@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+
 	"github.com/cairn-storage/cairn"
 )
 
@@ -47,7 +49,7 @@ func (*ExpireSnapshot) opCode() Op                  { return OpExpireSnapshot }
 func (c *ExpireSnapshot) idempotencyTarget() string { return "snapshot/" + string(c.ID) }
 
 func (c *SetSchedule) apply(tx *Tx) (string, error) {
-	if err := checkSchedule(c.Schedule); err != nil {
+	if err := cmp.Or(checkSchedule(c.Schedule), tx.checkLockDuration(c.Schedule.Lock)); err != nil {
 		return "", err
 	}
 	switch {
@@ -102,6 +104,9 @@ func checkSchedule(s cairn.Schedule) error {
 	if (s.When == "" || s.When == cairn.Never) != (s.Keep == "") {
 		return wrapf(cairn.ErrInvalid, "schedule %q: keep %q: want both", s.When, s.Keep)
 	}
+	if s.Keep == "" && s.Lock != 0 {
+		return wrapf(cairn.ErrInvalid, "lock of %s: needs a schedule", cairn.FormatDuration(s.Lock))
+	}
 	if err := checkText("schedule", s.When, maxMetadataKey, false); err != nil {
 		return err
 	}
@@ -116,6 +121,8 @@ func (tx *Tx) emitScheduleEvent(project cairn.ProjectID, ref cairn.Ref, old, now
 		tx.emitEvent("schedule.deleted", project, ref, ref)
 	case now.When == cairn.Never:
 		tx.emitEvent("schedule.stopped", project, ref, ref)
+	case now.Lock != 0:
+		tx.emitEvent("schedule.set/locked", project, ref, ref, now.When, now.Keep, cairn.FormatDuration(now.Lock))
 	default:
 		tx.emitEvent("schedule.set", project, ref, ref, now.When, now.Keep)
 	}
@@ -146,8 +153,9 @@ func (c *CutScheduled) apply(tx *Tx) (string, error) {
 	row.Scheduled = tx.meta.At
 	putRow(tx, tx.shares, &row)
 	create := CreateSnapshot{c.Snapshot}
-	create.Snapshot.Scheduled = true
-	return create.apply(tx)
+	create.Snapshot.Scheduled, create.Snapshot.LockedFor = true, tx.ScheduleOf(share).Lock
+	id, err := create.apply(tx)
+	return id, tx.explainLocksInQuota(share.ID, err)
 }
 
 // findShareActiveOn returns the share, or an error if its active replica is not on the node.

@@ -23,6 +23,7 @@ func (c *RestoreState) idempotencyTarget() string { return "cluster" }
 const restoreEpochJump = 1 << 16
 
 func (c *RestoreState) apply(tx *Tx) (string, error) {
+	tx.ignoresSnapshotLocks = true
 	self := tx.Node(c.Node)
 	switch {
 	case tx.Cluster() == nil:

@@ -17,11 +17,11 @@ type Survivor struct {
 }
 
 // Survivors returns the replicas that must confirm their data before c is proposed. It returns none
-// if c discards no data, or is forced.
+// if c discards no data, or is forced. Force does not apply to a working replica of locked snapshots.
 func (v *View) Survivors(c Command) (survivors []Survivor) {
 	switch c := c.(type) {
 	case *RemoveReplica:
-		if r := v.Replica(c.Replica); r != nil && !c.Force {
+		if r := v.Replica(c.Replica); r != nil && (!c.Force || v.hasLockedSnapshots(r.Share) && !v.IsLost(r)) {
 			return v.survivorsOf(r.Share, r)
 		}
 	case *FinishVerification:

@@ -144,10 +144,12 @@ const (
 	replicasByPool    = 1
 	replicasOutOfSync = 2
 
-	snapshotsByOrder  = 0
-	snapshotsByName   = 1
-	snapshotsFaulty   = 2
-	snapshotsDiverged = 3
+	snapshotsByOrder   = 0
+	snapshotsByName    = 1
+	snapshotsFaulty    = 2
+	snapshotsDiverged  = 3
+	snapshotsLocked    = 4
+	snapshotsByLockEnd = 5
 
 	instancesByReplica    = 0
 	instancesNotPlain     = 1
@@ -272,7 +274,8 @@ func newShareTables() shareTables {
 			func(s *cairn.Snapshot) string {
 				return string(s.Project) + "\x00" + string(s.Share) + "\x00" + s.Name + "\x00"
 			},
-			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged),
+			func(s *cairn.Snapshot) string { return shareIndexKeyIfFaulty(s.Fault, s.Share) }, shareIndexKeyIfDiverged,
+			shareIndexKeyIfLocked, lockEndIndexKey),
 			taskOwnerKey(func(r *cairn.Snapshot) string { return string(r.Share) }),
 			ledgerCharges(chargesAffectedBySnapshot),
 			projectAccounting(func(r *cairn.Snapshot) cairn.ProjectID { return r.Project }, func(r *cairn.Snapshot) int {

@@ -47,7 +47,7 @@ type DeleteShare struct {
 	ID        cairn.ShareID
 	Snapshots bool `since:"3"`
 	// Recycle moves the share, with its snapshots and access rules, to the recycle bin for the
-	// retention time of its type.
+	// retention time of its type, and at least until the locks of its snapshots end.
 	Recycle bool `since:"3"`
 	// Binned, if not 0, purges the share from the recycle bin. It must equal the time at which the
 	// share entered the bin, so that a share that was restored in the meantime is not deleted.
@@ -104,8 +104,9 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	if c.Recycle {
 		retainFor = tx.recycleRetention(old)
 	}
+	isRecycled := retainFor > 0 || c.Recycle && tx.hasLockedSnapshots(old.ID)
 	switch {
-	case c.Snapshots && retainFor > 0:
+	case c.Snapshots && isRecycled:
 		handleSnapshots = tx.checkCanDeleteSnapshots
 	case c.Snapshots:
 		handleSnapshots = tx.deleteAllSnapshots
@@ -114,7 +115,7 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 		return "", err
 	}
 	switch err := tx.checkDetached(old); {
-	case err == nil, tx.isDetachStuck(old) && retainFor == 0:
+	case err == nil, tx.isDetachStuck(old) && !isRecycled:
 		// Proceed. A stuck detach does not block a permanent deletion, because the node removes the
 		// export first.
 	case tx.isDetachStuck(old):
@@ -125,7 +126,7 @@ func (c *DeleteShare) apply(tx *Tx) (string, error) {
 	if err := tx.checkNotReserved(old); err != nil {
 		return "", err
 	}
-	if retainFor > 0 {
+	if isRecycled {
 		tx.moveToRecycleBin(old, retainFor)
 	} else if err := tx.startDeletion(old); err != nil {
 		return "", err
@@ -208,6 +209,7 @@ func (tx *Tx) checkNotCopySource(s *cairn.Share) error {
 // so restoring it rebuilds nothing. Its states are:
 //
 //	Bin is set                     nodes unexport it; quotas and pool provisioning ignore it
+//	                               once it has no locked snapshots
 //	all nodes have unexported it   Bin.Closed: its name is free, and the API hides it
 //	it expires, or a pool needs    it is deleted like any other share
 //	its space

@@ -155,6 +155,7 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 		}
 		one := CreateSnapshot{cairn.Snapshot{
 			ID: m.Snapshot, Share: m.Share, Name: row.Name, DisplayName: row.DisplayName, Description: row.Description, Metadata: row.Metadata, GroupSnapshot: row.ID,
+			LockedFor: row.LockedFor,
 		}}
 		if _, err := one.apply(tx); err != nil {
 			return "", err
@@ -178,6 +179,9 @@ func (c *CreateGroupSnapshot) validate(tx *Tx) (*cairn.Group, error) {
 		return nil, wrapf(cairn.ErrExists, "group snapshot %s: that identifier is taken", row.ID)
 	}
 	if err := checkAnnotations(row.Annotations, MaxAnnotationBytes); err != nil {
+		return nil, err
+	}
+	if err := tx.checkLockDuration(row.LockedFor); err != nil && !row.Scheduled {
 		return nil, err
 	}
 	var requested []cairn.ShareID

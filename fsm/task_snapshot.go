@@ -83,9 +83,9 @@ func (v *View) waitsForSnapshotInstances(t *cairn.Task) string {
 	})
 }
 
-// CreateSnapshot takes a snapshot of a share. It sets Project, Size, Status, Fault, Order and
-// CreatedAt of Snapshot. A name that is in use is rejected even for an identical request, because a
-// new request means a new point in time.
+// CreateSnapshot takes a snapshot of a share. It sets Project, Size, Status, Fault, Order, CreatedAt
+// and LockedUntil of Snapshot. A name that is in use is rejected even for an identical request,
+// because a new request means a new point in time.
 type CreateSnapshot struct{ Snapshot cairn.Snapshot }
 
 // DeleteSnapshot deletes a snapshot. It succeeds for a snapshot that is already being deleted.
@@ -127,10 +127,15 @@ func (c *CreateSnapshot) apply(tx *Tx) (string, error) {
 	if err := checkComplete(share); err != nil {
 		return "", err
 	}
+	// The lock of a schedule was checked when it was set, and that of a group snapshot already too.
+	if err := tx.checkLockDuration(row.LockedFor); err != nil && !row.Scheduled && row.GroupSnapshot == "" {
+		return "", err
+	}
 	if err := tx.addSnapshot(share, &row); err != nil {
 		return "", err
 	}
 	tx.emitEvent("snapshot.creating", row.Project, row.Ref(), row.Name, share.Name)
+	tx.emitLockEvent(&row)
 	return string(row.ID), nil
 }
 
@@ -142,6 +147,7 @@ func (tx *Tx) addSnapshot(share *cairn.Share, row *cairn.Snapshot) error {
 	}
 	row.Project, row.Size, row.Status, row.Fault, row.CreatedAt = share.Project, share.Size, "", cairn.Fault{}, tx.meta.At
 	row.Order, row.Diverged, row.Key = tx.nextSnapshotOrder(share.ID), false, share.Key
+	tx.startLockOfNewSnapshot(row)
 	if err := transitionStatus(row.Ref(), &row.Status, cairn.StatusCreating); err != nil {
 		return err
 	}
@@ -282,7 +288,7 @@ func (tx *Tx) startSnapshotRemoval(old *cairn.Snapshot, want cairn.Presence) {
 		// This cannot happen: every status may change to deleting.
 		panic(fmt.Errorf("fsm: %w", err))
 	}
-	row.GroupSnapshot = ""
+	row.GroupSnapshot, row.LockedUntil = "", 0
 	putRow(tx, tx.snapshots, &row)
 	tx.deleting = append(tx.deleting, row.Share)
 	tx.failGroupSnapshotOf(old)
@@ -320,6 +326,7 @@ func (c *UnmanageSnapshot) idempotencyTarget() string { return "snapshot/" + str
 
 func (c *ManageSnapshot) apply(tx *Tx) (string, error) {
 	row := c.Snapshot
+	row.LockedFor = 0
 	if err := tx.checkSnapshot(&row); err != nil {
 		return "", err
 	}

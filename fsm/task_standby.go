@@ -303,6 +303,9 @@ func HasFailedDeletion(r *cairn.Replica) bool {
 // checkNoUniqueData returns an error if the replica has, or may have, data that no other replica
 // has.
 func (v *View) checkNoUniqueData(share *cairn.Share, row *cairn.Replica) error {
+	if err := v.checkNoLastLockedCopy(row); err != nil {
+		return err
+	}
 	if v.hasDivergedData(row) {
 		return cairn.CauseDiverged.Wrap(wrapf(cairn.ErrInUse, "%s: has data of %s that no other replica has; copy what you need from its diverged snapshots, and delete them", row.Ref(), share.Ref()),
 			share.Ref(), share.Project)

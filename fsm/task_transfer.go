@@ -207,7 +207,7 @@ func (tx *Tx) checkCanTransfer(s *cairn.Share, to cairn.ProjectID) error {
 	if s.Project == to {
 		return wrapf(cairn.ErrInvalid, "%s: already belongs to project %s", s.Ref(), to)
 	}
-	if err := tx.checkNotInGroup(s); err != nil {
+	if err := cmp.Or(tx.checkNotInGroup(s), tx.checkShareHasNoLocks(s.Ref().String(), s)); err != nil {
 		return err
 	}
 	// Any condition that blocks deleting the snapshots also blocks a transfer.

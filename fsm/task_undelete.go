@@ -76,15 +76,10 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	if err := tx.checkTypeOffered(&row); err != nil {
 		return "", err
 	}
-	if err := tx.chargeQuota(&row, tx.quotaUsageOf(&row)); err != nil {
-		return "", err
-	}
-	for r := range tx.ReplicasOf(row.ID) {
-		pool, size := tx.Pool(r.Pool), reservedBytes(&row, r)
-		if now := tx.Provisioned(r.Pool); size > pool.Available(now) && !tx.canOvercommitForRestore(pool, row.Project, size) {
-			return "", wrapf(cairn.ErrCapacity, "%s: cannot be restored: pool %s already has %s of %s provisioned", old.Ref(), tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(pool.Provisionable()))
+	if !old.IsCharged() {
+		if err := tx.chargeRestoredShare(old, &row); err != nil {
+			return "", err
 		}
-		tx.addProvisionedBytes(r.Pool, size, -size)
 	}
 	putRow(tx, tx.shares, &row)
 	tx.emitBackupChangeOfType(old, &row)
@@ -97,13 +92,27 @@ func (c *RestoreShare) apply(tx *Tx) (string, error) {
 	return string(c.ID), nil
 }
 
+func (tx *Tx) chargeRestoredShare(old, row *cairn.Share) error {
+	if err := tx.chargeQuota(row, tx.quotaUsageOf(row)); err != nil {
+		return err
+	}
+	for r := range tx.ReplicasOf(row.ID) {
+		pool, size := tx.Pool(r.Pool), reservedBytes(row, r)
+		if now := tx.Provisioned(r.Pool); size > pool.Available(now) && !tx.canOvercommitForRestore(pool, row.Project, size) {
+			return wrapf(cairn.ErrCapacity, "%s: cannot be restored: pool %s already has %s of %s provisioned", old.Ref(), tx.poolLabel(pool), cairn.FormatSize(now), cairn.FormatSize(pool.Provisionable()))
+		}
+		tx.addProvisionedBytes(r.Pool, size, -size)
+	}
+	return nil
+}
+
 // canOvercommitForRestore reports whether a restore may exceed the pool's limit. The data is still
 // on the disk, so other projects must not block its restore. The project's own shares must fit, or
 // it could provision without bound by deleting and restoring them.
 func (tx *Tx) canOvercommitForRestore(pool *cairn.Pool, project cairn.ProjectID, size int64) bool {
 	own := int64(0)
 	for r := range tx.ReplicasIn(pool.ID) {
-		if s := tx.Share(r.Share); s.Project == project && s.Bin.At == 0 {
+		if s := tx.Share(r.Share); s.Project == project && s.IsCharged() {
 			own += reservedBytes(s, r)
 		}
 	}

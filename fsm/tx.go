@@ -37,6 +37,10 @@ type Tx struct {
 	recounted []cairn.ShareID
 	// deleting lists the shares that the command has started to delete, or one of whose snapshots.
 	deleting []cairn.ShareID
+	// lockedLosses lists the writes that have given up a locked snapshot or one of its copies.
+	lockedLosses []lockedLoss
+	// ignoresSnapshotLocks is set by the recoveries that only root on a node can start.
+	ignoresSnapshotLocks bool
 }
 
 // newTx returns a transaction on v, with buffers preallocated for a typical command.
@@ -67,6 +71,7 @@ func removeRow[R any](tx *Tx, t table[R], key string) { tx.writeEntry(t.raw, key
 
 // writeEntry replaces a table entry, updates the digest, and records the change and how to undo it.
 func (tx *Tx) writeEntry(t *rawTable, key string, next packed.Entry, row anyRow) {
+	tx.recordLockedLosses(t, key, row)
 	old, digest := tx.replaceEntryAndCharges(t, key, next, row), tx.digest
 	if old == next {
 		return
@@ -159,6 +164,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	if !hadHealing && tx.hasVersion(HealingVersion) {
 		tx.migrateDesiredReplicas()
 	}
+	tx.refundUnlockedShares()
 	tx.finishDeletionsEarly()
 	tx.updateShareServers()
 	tx.updateMirrorSets()
@@ -171,24 +177,28 @@ func (tx *Tx) runCommand(c Command) Result {
 	return result
 }
 
-// withSavepoint runs change, and undoes its writes if it returns an error.
+// withSavepoint runs change, and undoes its writes if it returns an error or breaks the lock of a
+// snapshot.
 func (tx *Tx) withSavepoint(change func() error) error {
-	undo, changes := len(tx.undo), len(tx.changes)
+	undo, changes, losses := len(tx.undo), len(tx.changes), len(tx.lockedLosses)
 	err := change()
+	if err == nil {
+		err = tx.checkLockedLosses(tx.lockedLosses[losses:])
+	}
 	if err == nil {
 		return nil
 	}
 	for i := len(tx.undo) - 1; i >= undo; i-- {
 		tx.undo[i]()
 	}
-	tx.undo, tx.changes = tx.undo[:undo], tx.changes[:changes]
+	tx.undo, tx.changes, tx.lockedLosses = tx.undo[:undo], tx.changes[:changes], tx.lockedLosses[:losses]
 	return err
 }
 
 // tryAndUndo returns the error of change, and always undoes its writes.
 func (tx *Tx) tryAndUndo(change func() error) (err error) {
 	_ = tx.withSavepoint(func() error {
-		err = change()
+		err = tx.withSavepoint(change)
 		return cairn.ErrStale // Any error undoes the writes.
 	})
 	return err

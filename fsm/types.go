@@ -302,6 +302,9 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 	if err := tx.checkTypeNotInGroups(old); err != nil {
 		return "", err
 	}
+	if err := tx.checkNoLocksIn("type "+c.Name, func(s *cairn.Share) bool { return s.Type == c.Name }); err != nil {
+		return "", err
+	}
 	row := *old
 	row.Retired = true
 	tx.removeLimits(func(s cairn.QuotaScope) bool { return s.Type == old.ID() })

@@ -268,6 +268,7 @@ var verbs = map[string]func(*story, *args) Command{
 	"create-snapshot": func(s *story, a *args) Command {
 		return &CreateSnapshot{cairn.Snapshot{
 			ID: cairn.SnapshotID(a.takeValue("id", "p-"+a.positionalArg(1))), Share: cairn.ShareID(a.positionalArg(0)), Name: a.positionalArg(1), Metadata: a.takePrefixed("meta"),
+			LockedFor: a.takeLock(),
 		}}
 	},
 	"manage-snapshot": func(s *story, a *args) Command {
@@ -281,7 +282,8 @@ var verbs = map[string]func(*story, *args) Command{
 	"delete-snapshot": func(s *story, a *args) Command { return &DeleteSnapshot{cairn.SnapshotID(a.positionalArg(0))} },
 	"set-schedule": func(s *story, a *args) Command {
 		return &SetSchedule{
-			Share: cairn.ShareID(a.takeValue("share", "")), Type: a.takeValue("type", ""), Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", "")},
+			Share: cairn.ShareID(a.takeValue("share", "")), Type: a.takeValue("type", ""),
+			Schedule: cairn.Schedule{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Lock: a.takeLock()},
 		}
 	},
 	"start-backup": func(s *story, a *args) Command {

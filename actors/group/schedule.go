@@ -57,7 +57,9 @@ func (a *Actor) planSchedule(view *fsm.View, id cairn.GroupID) schedulePlan {
 		p.blocked = errors.New("scheduled snapshot: " + failed[n-1].Fault.Message)
 		failed = failed[:n-1]
 	}
-	p.expired = slices.DeleteFunc(append(p.expired, failed...), func(gs *cairn.GroupSnapshot) bool { return isAttached(view, gs) })
+	p.expired = slices.DeleteFunc(append(p.expired, failed...), func(gs *cairn.GroupSnapshot) bool {
+		return isAttached(view, gs) || view.GroupSnapshotLockedUntil(gs) != 0
+	})
 	return p
 }
 

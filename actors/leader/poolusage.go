@@ -51,6 +51,9 @@ func usageLevel(percent, reported int64) (level int64) {
 func (l *limiter) purgeRecycleBinOfFullPools(ctx context.Context, view *fsm.View) {
 	recycled := make(map[cairn.PoolID][]*cairn.Replica)
 	for s := range view.InBin("") {
+		if s.Bin.HasLocks {
+			continue
+		}
 		for r := range view.ReplicasOf(s.ID) {
 			// If the node is down, the measurement is outdated, and a purge would free nothing.
 			if view.Node(r.Node).State == cairn.NodeUp && l.isNearlyFull(view.Pool(r.Pool)) && !hasForeignClone(view, r) && !view.IsPinnedImage(s) {

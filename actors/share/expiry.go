@@ -36,7 +36,7 @@ func (p *planner) gracePeriod(d time.Duration) time.Duration {
 // planRecycleBinPurge plans the permanent deletion of a share whose recycle bin retention has
 // expired.
 func (p *planner) planRecycleBinPurge() {
-	if !isRecycled(p.share) {
+	if !isRecycled(p.share) || p.share.Bin.HasLocks {
 		return
 	}
 	switch due := time.Unix(0, p.share.Bin.Until).Add(p.gracePeriod(p.Timeout)); {

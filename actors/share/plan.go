@@ -185,7 +185,7 @@ func (p *planner) planSnapshots() {
 		}
 	}
 	for _, s := range schedule.ExpiredInOrder(keep, taken, func(s *cairn.Snapshot) int64 { return s.CreatedAt }) {
-		if len(p.view.SnapshotHosts(s)) == 0 {
+		if !s.IsLocked() && len(p.view.SnapshotHosts(s)) == 0 {
 			p.addStep(ExpireSnapshot, &fsm.ExpireSnapshot{Node: p.Node, ID: s.ID})
 		}
 	}

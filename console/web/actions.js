@@ -6,6 +6,7 @@ import { loginOf, renderConnection } from './connect.js';
 import { h } from './dom.js';
 import { nameField, networkField, projectField, sizeFields, sizeInBytes, units } from './fields.js';
 import { formatSize } from './format.js';
+import { lockAction } from './locks.js';
 import { protocolOptions, typeOptions } from './lookup.js';
 
 // The tasks that can be cancelled; see docs/tasks.md.
@@ -147,6 +148,7 @@ export const actions = defineActions('share', {
     request: on => ({ id: on.task }),
     cliArgs: on => ['task', 'cancel', on.task, ...on.flags],
   },
+  lockSnapshot: lockAction('SnapshotService/LockSnapshot', on => ['snapshot', 'lock', shareArg(on)]),
   deleteSnapshot: {
     minRole: 'member', label: 'Delete', call: 'SnapshotService/DeleteSnapshot',
     title: on => `Delete snapshot ${on.snapshot} of ${on.name}`,

@@ -6,6 +6,7 @@ import { h, updateChildren } from './dom.js';
 import { descriptionField, nameField, projectField } from './fields.js';
 import { formatLatency, formatTime } from './format.js';
 import { createListPage, projectColumn } from './listpage.js';
+import { describeLock, lockAction } from './locks.js';
 import { listAll } from './lookup.js';
 import { faultMark, isMissing, qualifiedName, renderError, renderFacts, renderHeading, renderMissing, renderTable, resourceLink, statusMark } from './parts.js';
 import { actions as scheduleActions, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
@@ -93,6 +94,7 @@ export const actions = defineActions('group', {
     request: (on, { name }) => ({ name, project: on.project, sourceSnapshot: on.snapshotID }),
     cliArgs: (on, { name }) => ['group', 'create', name || 'NAME', '--from-snapshot', `${bareName(on)}/${on.snapshot}`, ...on.flags],
   },
+  lockSnapshot: lockAction('GroupService/LockGroupSnapshot', on => ['group', 'snapshot', 'lock', bareName(on)]),
   deleteSnapshot: {
     minRole: 'member', label: 'Delete', call: 'GroupService/DeleteGroupSnapshot',
     title: on => `Delete snapshot ${on.snapshot} of ${on.name}`,
@@ -128,9 +130,10 @@ function renderSnapshots(snapshots, button) {
   if (!snapshots.length) return h('p', { class: 'empty' }, 'No snapshots yet.');
   const newest = snapshots.sort((a, b) => b.createdAt.localeCompare(a.createdAt));
   return [
-    renderTable('Snapshots', ['Name', 'Created', 'State', 'Members', 'Clients paused', 'Actions'], newest.slice(0, 100).map(one => [
-      one.name, formatTime(one.createdAt), renderStatus(one), (one.members ?? []).map(member => member.name || 'lost').join(', '), one.heldUs && formatLatency(one.heldUs / 1e6),
-      [...(one.status === 'available' ? [actions.revert, actions.clone] : []), actions.deleteSnapshot].map(action => button(action, { snapshot: one.name, snapshotID: one.id })),
+    renderTable('Snapshots', ['Name', 'Created', 'State', 'Members', 'Clients paused', 'Locked until', 'Actions'], newest.slice(0, 100).map(one => [
+      one.name, formatTime(one.createdAt), renderStatus(one), (one.members ?? []).map(member => member.name || 'lost').join(', '), one.heldUs && formatLatency(one.heldUs / 1e6), describeLock(one),
+      [...(one.status === 'available' ? [actions.revert, actions.clone, actions.lockSnapshot] : []), ...(one.lockedUntil ? [] : [actions.deleteSnapshot])]
+        .map(action => button(action, { snapshot: one.name, snapshotID: one.id })),
     ])),
     newest.length > 100 && h('p', { class: 'small' }, `and ${newest.length - 100} older ones`),
   ];

@@ -7,6 +7,7 @@ import { h } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatSize, percent } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
+import { describeLock } from './locks.js';
 import {
   activeReplica, faultMark, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, shareStatus,
 } from './parts.js';
@@ -45,7 +46,8 @@ export const deleted = createListPage({
     { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
     { name: 'Deleted', value: row => row.deletedAt, cell: row => formatTime(row.deletedAt) },
     { name: 'Restorable until', value: row => row.restorableUntil, cell: row => formatTime(row.restorableUntil) },
-    actionsColumn(row => [actions.restore, actions.erase].map(action => actionButton(session, action, shareTarget(session, row)))),
+    { name: 'Locked until', value: row => row.lockedUntil ?? '', cell: describeLock },
+    actionsColumn(row => [actions.restore, !row.lockedUntil && actions.erase].map(action => action && actionButton(session, action, shareTarget(session, row)))),
   ],
 });
 
@@ -93,6 +95,7 @@ export const snapshots = createListPage({
     projectColumn(session),
     { name: 'State', value: row => row.status, cell: row => (row.fault ? faultMark(row.fault) : statusMark(row.status === 'available' ? 'good' : 'busy', row.status)) },
     { name: 'Created', value: row => row.createdAt, cell: row => formatTime(row.createdAt) },
+    { name: 'Locked until', value: row => row.lockedUntil ?? '', cell: describeLock },
     { name: 'Size', value: row => Number(row.size), cell: row => formatSize(row.size), number: true },
   ],
 });

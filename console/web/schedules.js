@@ -2,11 +2,12 @@
 // a share or group.
 
 import { actionButton, defineActions, hasRole } from './act.js';
-import { bareName, kindName, projectFlag, shareArg } from './command.js';
+import { bareName, flag, kindName, projectFlag, shareArg } from './command.js';
 import { h } from './dom.js';
 import { formatError, formatTime } from './format.js';
 import { renderConditions } from './health.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
+import { formatLock, lockField, lockSeconds } from './locks.js';
 import { repositoryOptions } from './lookup.js';
 import { qualifiedName, renderTable, resourceLink, statusMark, withKind } from './parts.js';
 
@@ -24,9 +25,9 @@ const snapshots = {
   minRole: 'member', label: 'Schedule snapshots', call: 'SnapshotService/SetSchedule',
   title: on => `Schedule snapshots of ${on.name}`,
   about: 'The schedule deletes only snapshots that it took. When: never exempts a share from the schedule of its type.',
-  fields: on => scheduleFields(on, '1h', '24x1h,14x1d'),
-  request: (on, { when, keep }) => ({ ...targetOf(on), when, keep: when === 'never' ? '' : keep }),
-  cliArgs: (on, { when, keep }) => ['schedule', 'set', shareArg(on), when, ...(when === 'never' ? [] : ['--keep', keep || 'RULE']), ...on.flags],
+  fields: on => [...scheduleFields(on, '1h', '24x1h,14x1d'), lockField('Lock each snapshot for', { value: on.lock ?? '' })],
+  request: (on, { when, keep, lock }) => ({ ...targetOf(on), when, ...(when === 'never' ? {} : { keep, lockSeconds: lockSeconds(lock) }) }),
+  cliArgs: (on, { when, keep, lock }) => ['schedule', 'set', shareArg(on), when, ...(when === 'never' ? [] : ['--keep', keep || 'RULE', ...flag('--lock', lock)]), ...on.flags],
 };
 
 const backupFields = async on => [...scheduleFields(on, '1d', '14x1d,8x1w'), { name: 'repository', label: 'Repository', value: on.repository, options: await repositoryOptions() }];
@@ -111,8 +112,8 @@ export const actions = defineActions('schedule', {
 });
 
 // A row describes a schedule of either kind. runs is absent while a backup repository is being read.
-export const snapshotRow = ({ target, targetId, project, when, keep, type, lastAt, nextAt }) => ({
-  kind: 'snapshots', name: target, id: targetId, project, when, keep, type, runs: { lastAt, nextAt },
+export const snapshotRow = ({ target, targetId, project, when, keep, lockSeconds: seconds, type, lastAt, nextAt }) => ({
+  kind: 'snapshots', name: target, id: targetId, project, when, keep, lock: formatLock(seconds), type, runs: { lastAt, nextAt },
 });
 
 export const backupRow = ({ share, shareId, project, when, keep, repository, inheritedFrom, failure, runs }) => ({
@@ -141,14 +142,16 @@ function renderLast({ id, when, runs, failure }, placeholder) {
   ];
 }
 
+const describeKeep = ({ keep = '', lock = '' }) => (lock ? `${keep}, locked for ${lock}` : keep);
+
 function renderNext({ runs }) {
   if (!runs?.nextAt) return '';
   return Date.now() - Date.parse(runs.nextAt) > overdueAfter ? statusMark('busy', `due since ${formatTime(runs.nextAt)}`) : formatTime(runs.nextAt);
 }
 
-function renderButtons(session, { kind, name, id, project, when, keep, repository, type, inheritedFrom }) {
+function renderButtons(session, { kind, name, id, project, when, keep, lock, repository, type, inheritedFrom }) {
   if (!id && !hasRole(session, 'admin')) return []; // the schedule of a type
-  const on = { name, id, project, when, keep, repository, flags: projectFlag(session, project) };
+  const on = { name, id, project, when, keep, lock, repository, flags: projectFlag(session, project) };
   return (kind === 'backups' ? [actions.editBackups, !inheritedFrom && actions.stopBackups] : [actions.editSnapshots, !type && actions.stopSnapshots]).map(action => action && actionButton(session, action, on));
 }
 
@@ -156,7 +159,7 @@ function renderButtons(session, { kind, name, id, project, when, keep, repositor
 export function renderSchedules(session, rows) {
   if (!rows.length) return h('p', { class: 'empty' }, 'No schedule yet.');
   return renderTable('Schedules', ['Takes', 'When', 'Keep', 'Last success', 'Next run', 'Actions'], rows.map(row => [
-    describeKind(row), describeWhen(row), row.keep, renderLast(row, hasRole(session, 'operator') && h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
+    describeKind(row), describeWhen(row), describeKeep(row), renderLast(row, hasRole(session, 'operator') && h('a', { href: '#/schedules' }, 'see Schedules')), renderNext(row), renderButtons(session, row)]));
 }
 
 export const schedulesCall = request => ({ call: 'SnapshotService/ListSchedules', request: { ...request, read: { stale: true } }, key: ['project', 'target'] });
@@ -181,7 +184,7 @@ export const list = createListPage({
     projectColumn(session),
     { name: 'Takes', value: describeKind },
     { name: 'When', value: describeWhen },
-    { name: 'Keep', value: row => row.keep ?? '' },
+    { name: 'Keep', value: describeKeep },
     { name: 'Last success', value: row => (row.failure ? ' failing' : row.runs?.lastAt ?? ''), cell: row => renderLast(row, 'reading …') },
     { name: 'Next run', value: row => row.runs?.nextAt ?? '', cell: renderNext },
     actionsColumn(row => renderButtons(session, row)),

@@ -11,6 +11,7 @@ import { loginOf, renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
 import { formatTime, formatDuration, formatLatency, percent, formatSize } from './format.js';
+import { describeLock } from './locks.js';
 import { openFilesLink } from './openfiles.js';
 import {
   usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
@@ -131,9 +132,9 @@ function renderSnapshots(snapshots, shareButton, renderName) {
   if (!snapshots.length) return h('p', { class: 'empty' }, 'No snapshots yet.');
   const newest = snapshots.sort((a, b) => b.createdAt.localeCompare(a.createdAt));
   return [
-    renderTable('Snapshots', ['Name', 'Created', 'State', 'Actions'], newest.slice(0, 100).map(one => [
-      renderName(one), formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status),
-      one.status === 'available' && [!one.diverged && actions.revert, actions.clone, !one.groupSnapshot && actions.deleteSnapshot]
+    renderTable('Snapshots', ['Name', 'Created', 'State', 'Locked until', 'Actions'], newest.slice(0, 100).map(one => [
+      renderName(one), formatTime(one.createdAt), statusMark(one.status === 'available' ? 'good' : 'busy', one.status), describeLock(one),
+      one.status === 'available' && [!one.diverged && actions.revert, actions.clone, actions.lockSnapshot, !one.groupSnapshot && !one.lockedUntil && actions.deleteSnapshot]
         .map(action => action && shareButton(action, { snapshot: one.name, snapshotID: one.id, diverged: one.diverged })),
     ])),
     newest.length > 100 && h('p', { class: 'small' }, `and ${newest.length - 100} older ones`),

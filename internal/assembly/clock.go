@@ -41,7 +41,8 @@ func (n *Node) watchClock(ctx context.Context) {
 
 func (n *Node) recordClockIfDue(ctx context.Context) error {
 	view, now, record := n.Member.View(), n.parts.Now().UnixNano(), &fsm.RecordClock{}
-	if !n.Member.Announced() || view.CommandVersion() < fsm.Version(record) || time.Duration(now-view.Clock().At).Abs() < clockRecordInterval {
+	isDue := time.Duration(now-view.Clock().At).Abs() >= clockRecordInterval || view.HasDueLock(now)
+	if !isDue || !n.Member.Announced() || view.CommandVersion() < fsm.Version(record) {
 		return nil
 	}
 	result, err := n.Member.Apply(ctx, fsm.Meta{At: now, Actor: "cluster"}, record)

@@ -72,6 +72,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 	if out.Durability = string(s.Durability()); s.WarnAt != nil {
 		out.WarnAtPercent = new(int32(*s.WarnAt))
 	}
+	out.LockedUntil = formatTimestamp(v.LockedUntil(s.ID))
 	if s.Bin.At != 0 {
 		out.Status = map[bool]string{false: string(cairn.StatusDeleting), true: "deleted"}[s.Bin.Closed]
 		out.ManilaStatus, out.DeletedAt, out.RestorableUntil = out.Status, formatTimestamp(s.Bin.At), formatTimestamp(s.Bin.Until)
@@ -225,6 +226,7 @@ func snapshotPB(v *fsm.View, s *cairn.Snapshot) *pb.Snapshot {
 		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator,
 	}
 	out.Origin, out.EncryptionKeyId = v.SnapshotOrigin(s.ID), string(s.Key)
+	out.LockedUntil = formatTimestamp(s.LockedUntil)
 	if groupSnap := v.GroupSnapshot(s.GroupSnapshot); groupSnap != nil {
 		out.GroupSnapshot, out.GroupSnapshotId = v.GroupSnapshotRef(groupSnap).Name, string(groupSnap.ID)
 	}

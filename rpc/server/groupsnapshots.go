@@ -63,7 +63,7 @@ func groupSnapshotPB(v *fsm.View, s *cairn.GroupSnapshot) *pb.GroupSnapshot {
 	out := &pb.GroupSnapshot{
 		Id: string(s.ID), Group: string(s.Group), Project: string(s.Project), Name: s.Name, Description: s.Description, Status: string(s.State),
 		Fault: faultPB(s.Fault), Metadata: s.Metadata, CreatedAt: formatTimestamp(s.CreatedAt), HeldUs: s.Held / 1000,
-		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator,
+		DisplayName: s.DisplayName, Annotations: s.Annotations, Creator: s.Creator, LockedUntil: formatTimestamp(v.GroupSnapshotLockedUntil(s)),
 	}
 	if g := v.Group(s.Group); g != nil {
 		out.GroupName = g.Name
@@ -93,9 +93,13 @@ func (s *groupService) CreateGroupSnapshot(ctx context.Context, req *pb.CreateGr
 	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
+	lock, err := parseLock(req.GetLockSeconds())
+	if err != nil {
+		return nil, err
+	}
 	row := cairn.GroupSnapshot{
 		ID: cairn.GroupSnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata(),
-		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), LockedFor: lock,
 	}
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),

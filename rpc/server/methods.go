@@ -113,6 +113,9 @@ var methods = map[string]methodPolicy{
 	pb.SnapshotService_DeleteSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_ManageSnapshot_FullMethodName:   {cairn.UserOperator, scopeProject, leaderChange},
 	pb.SnapshotService_UnmanageSnapshot_FullMethodName: {cairn.UserOperator, scopeProject, leaderChange},
+	pb.SnapshotService_LockSnapshot_FullMethodName:     {cairn.UserMember, scopeProject, leaderChange},
+	pb.SnapshotService_GetMaxLock_FullMethodName:       {cairn.UserReader, scopeProject, localRead},
+	pb.SnapshotService_SetMaxLock_FullMethodName:       {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.SnapshotService_SetSchedule_FullMethodName:      {cairn.UserMember, scopeProject, leaderChange},
 	pb.SnapshotService_ListSchedules_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
 
@@ -129,6 +132,7 @@ var methods = map[string]methodPolicy{
 	pb.GroupService_GetGroupSnapshot_FullMethodName:    {cairn.UserReader, scopeProject, localRead},
 	pb.GroupService_ListGroupSnapshots_FullMethodName:  {cairn.UserReader, scopeProject, localRead},
 	pb.GroupService_UpdateGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
+	pb.GroupService_LockGroupSnapshot_FullMethodName:   {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_DeleteGroupSnapshot_FullMethodName: {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_RevertGroup_FullMethodName:         {cairn.UserMember, scopeProject, leaderChange},
 	pb.GroupService_PromoteGroup_FullMethodName:        {cairn.UserOperator, scopeProject, leaderChange},

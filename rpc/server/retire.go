@@ -245,6 +245,9 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or remove the node by force if it is lost"
 		case share.Bin.At != 0 && share.Status != cairn.StatusDeleting:
 			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
+			if share.Bin.HasLocks {
+				wait = "it is in the recycle bin, and has locked snapshots; restore it"
+			}
 		case r.Role == cairn.RoleStandby && fsm.HasFailedDeletion(r) && policy.MustBeOverwritten(v, r):
 			wait = "its type overwrites deleted data, but pool " + poolName(v, r.Pool) + " cannot; repair the pool, or erase its disk and remove that replica with force"
 		case r.Role == cairn.RoleStandby && v.HasOnlyCopyOfDivergedSnapshot(r):

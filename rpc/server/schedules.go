@@ -19,6 +19,9 @@ func (s *snapshotService) SetSchedule(ctx context.Context, req *pb.SetScheduleRe
 	if err != nil {
 		return nil, err
 	}
+	if plan.Lock, err = parseLock(req.GetLockSeconds()); err != nil {
+		return nil, err
+	}
 	if name, isType := strings.CutPrefix(req.GetTarget(), string(cairn.KindType)+"/"); isType {
 		return s.setTypeSchedule(ctx, req.GetMutation(), name, plan)
 	}
@@ -115,7 +118,7 @@ func (s *snapshotService) schedulePB(v *fsm.View, share *cairn.Share) *pb.Schedu
 	}
 	out := &pb.Schedule{
 		Target: share.Ref().String(), TargetId: string(share.ID), Project: string(share.Project),
-		When: plan.When, Keep: plan.Keep, LastAt: formatTimestamp(share.Scheduled),
+		When: plan.When, Keep: plan.Keep, LockSeconds: toSeconds(plan.Lock), LastAt: formatTimestamp(share.Scheduled),
 	}
 	if share.Schedule.When == "" {
 		out.Type = share.Type
@@ -143,7 +146,7 @@ func (s *snapshotService) groupSchedulePB(g *cairn.Group) *pb.Schedule {
 	}
 	return &pb.Schedule{
 		Target: g.Ref().String(), TargetId: string(g.ID), Project: string(g.Project), When: g.Schedule.When, Keep: g.Schedule.Keep,
-		LastAt: formatTimestamp(g.Scheduled), NextAt: s.formatNextRun(g.Schedule.When, g.Scheduled),
+		LockSeconds: toSeconds(g.Schedule.Lock), LastAt: formatTimestamp(g.Scheduled), NextAt: s.formatNextRun(g.Schedule.When, g.Scheduled),
 	}
 }
 
@@ -151,7 +154,7 @@ func typeSchedulePB(t *cairn.ShareType) *pb.Schedule {
 	if t.Schedule == (cairn.Schedule{}) {
 		return nil
 	}
-	return &pb.Schedule{Target: string(cairn.KindType) + "/" + t.Name, When: t.Schedule.When, Keep: t.Schedule.Keep}
+	return &pb.Schedule{Target: string(cairn.KindType) + "/" + t.Name, When: t.Schedule.When, Keep: t.Schedule.Keep, LockSeconds: toSeconds(t.Schedule.Lock)}
 }
 
 // ListSchedules returns a page of snapshot schedules, or the effective schedule of one share or

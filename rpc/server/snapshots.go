@@ -24,9 +24,13 @@ func (s *snapshotService) CreateSnapshot(ctx context.Context, req *pb.CreateSnap
 	if err := checkDetails(req.GetDisplayName(), req.GetDescription(), req.GetMetadata(), req.GetAnnotations()); err != nil {
 		return nil, err
 	}
+	lock, err := parseLock(req.GetLockSeconds())
+	if err != nil {
+		return nil, err
+	}
 	row := cairn.Snapshot{
 		ID: cairn.SnapshotID(newID()), Name: req.GetName(), Description: req.GetDescription(), Metadata: req.GetMetadata(),
-		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()),
+		DisplayName: req.DisplayName, Annotations: nilIfEmpty(req.GetAnnotations()), LockedFor: lock,
 	}
 	command := func(id cairn.ShareID) fsm.Command {
 		snap := row
@@ -49,7 +53,9 @@ func (s *snapshotService) createdSnapshotPB(out outcome, share *cairn.Share, row
 	switch {
 	case snap == nil && out.isDryRun:
 		row.Share, row.Project, row.Size, row.Status, row.CreatedAt = share.ID, share.Project, share.Size, cairn.StatusCreating, s.nowNanos()
-		snap = &row
+		if snap = &row; row.LockedFor != 0 {
+			row.LockedUntil = row.CreatedAt + int64(row.LockedFor)
+		}
 	case snap == nil:
 		return nil, objectDeletedError(cairn.KindSnapshot, out.id)
 	}

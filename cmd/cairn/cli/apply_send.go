@@ -186,6 +186,9 @@ func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryR
 	case *pb.DenyAccessRequest:
 		return r.DenyAccess(ctx, in)
 	case *pb.SetScheduleRequest:
+		if err := r.checkClusterSupportsLock(ctx, in.GetLockSeconds()); err != nil {
+			return nil, err
+		}
 		return r.SetSchedule(ctx, in)
 	case *pb.PlanBackupsRequest:
 		return r.PlanBackups(ctx, in)

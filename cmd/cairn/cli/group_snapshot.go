@@ -35,6 +35,7 @@ var groupSnapshotView = view[*pb.GroupSnapshot]{
 		{Header: "METADATA", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return formatPairs(s.GetMetadata()) }},
 		{Header: "DESCRIPTION", Wide: true, Cell: func(_ formatter, s *pb.GroupSnapshot) string { return sanitizeLine(s.GetDescription()) }},
 		displayNameColumn[*pb.GroupSnapshot](),
+		lockedUntilColumn[*pb.GroupSnapshot](),
 	},
 }
 
@@ -72,7 +73,7 @@ func completeGroupSnapshots(ctx context.Context, r *runner, args []string) ([]st
 
 func (a *App) newGroupSnapshotCmd() *cobra.Command {
 	return a.newParentCommand("snapshot", "Crash-consistent snapshots of all members of a group",
-		a.newGroupSnapshotCreateCmd(), a.newGroupSnapshotListCmd(), a.newGroupSnapshotShowCmd(), a.newGroupSnapshotDeleteCmd(), a.newGroupSnapshotRevertCmd())
+		a.newGroupSnapshotCreateCmd(), a.newGroupSnapshotListCmd(), a.newGroupSnapshotShowCmd(), a.newGroupSnapshotDeleteCmd(), a.newGroupSnapshotLockCmd(), a.newGroupSnapshotRevertCmd())
 }
 
 func (a *App) newGroupSnapshotCreateCmd() *cobra.Command {
@@ -93,6 +94,9 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 				in.Name = r.Now().UTC().Format("20060102-150405")
 			}
 			if err := cairn.CheckName("snapshot", in.Name); err != nil {
+				return err
+			}
+			if err := r.checkClusterSupportsLock(ctx, in.GetLockSeconds()); err != nil {
 				return err
 			}
 			in.Mutation, in.Group, in.Metadata = r.newMutationOptions(), trimKindPrefix(cairn.KindGroup, args[0]), metadata
@@ -118,6 +122,7 @@ code 5); you can repeat it with the same name. Each member has a snapshot with t
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the snapshot (default: the time, such as 20260131-120000)")
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	addDisplayNameFlag(cmd, &in.DisplayName)
+	addLockFlag(cmd, &in.LockSeconds, "the snapshot")
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	return cmd
 }

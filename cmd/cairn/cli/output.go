@@ -26,6 +26,9 @@ type Column[T any] struct {
 	// listOnly omits the column from the output of commands that change a resource, because its
 	// value may not be final yet.
 	listOnly bool
+	// omitIfEmpty omits the column unless an item has a value in it. It must follow all others, so
+	// that scripts find those in place.
+	omitIfEmpty bool
 }
 
 // headerFor returns the column's header. A column of shares that has only volumes is called VOLUME.
@@ -143,9 +146,14 @@ func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 	columns := v.visibleColumns(p.style == "wide")
 	if p.allProjects && p.style != "wide" { // Append it, so that scripts find the other columns in place.
 		if i := slices.IndexFunc(v.columns, func(c Column[T]) bool { return c.Wide && c.Header == "PROJECT" }); i >= 0 {
-			columns = append(columns, v.columns[i])
+			end := slices.IndexFunc(columns, func(c Column[T]) bool { return c.omitIfEmpty })
+			if end < 0 {
+				end = len(columns)
+			}
+			columns = slices.Insert(columns, end, v.columns[i])
 		}
 	}
+	columns = withoutUnusedColumns(columns, p.formatter, items...)
 	if p.headers && (len(items) > 0 || p.terminal) {
 		header := make([]string, len(columns))
 		for i, column := range columns {
@@ -170,7 +178,7 @@ func (v view[T]) writeTable(out *bytes.Buffer, p printer, items []T) {
 // writeDetail writes one item as lines of field names and values.
 func (v view[T]) writeDetail(out *bytes.Buffer, p printer, item T) {
 	var rows [][]string
-	for _, column := range v.columns {
+	for _, column := range withoutUnusedColumns(v.columns, p.formatter, item) {
 		name := column.headerFor(p.formatter, item)
 		for _, line := range splitTableCellIntoLines(column.Cell(p.formatter, item)) {
 			if p.headers {
@@ -182,6 +190,12 @@ func (v view[T]) writeDetail(out *bytes.Buffer, p printer, item T) {
 		}
 	}
 	writeAligned(out, rows, make([]int, 2))
+}
+
+func withoutUnusedColumns[T any](columns []Column[T], f formatter, items ...T) []Column[T] {
+	return slices.DeleteFunc(slices.Clone(columns), func(c Column[T]) bool {
+		return c.omitIfEmpty && !slices.ContainsFunc(items, func(item T) bool { return c.Cell(f, item) != "" })
+	})
 }
 
 func (v view[T]) visibleColumns(wide bool) []Column[T] {

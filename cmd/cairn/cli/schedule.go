@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,6 +23,7 @@ var scheduleView = view[*pb.Schedule]{
 		{Header: "NEXT", Cell: func(f formatter, s *pb.Schedule) string { return f.formatAge(s.GetNextAt()) }},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.Schedule) string { return s.GetProject() }},
 		{Header: "TYPE", Wide: true, Cell: func(_ formatter, s *pb.Schedule) string { return s.GetType() }},
+		{Header: "LOCK", omitIfEmpty: true, Cell: func(_ formatter, s *pb.Schedule) string { return formatLock(s.GetLockSeconds()) }},
 	},
 }
 
@@ -63,16 +65,21 @@ share, "never" disables the schedule of its type.
 
 --keep 24x1h,14x1d,8x1w keeps the newest snapshot of each of the last 24 hours, 14 days and 8 weeks that have any.
 --keep 10 keeps the newest ten. The unit m is minutes, and mo is calendar months. A rule cannot be shorter than the time
-between two snapshots. Snapshots that were taken manually are not affected.`,
+between two snapshots. Snapshots that were taken manually are not affected.
+
+--lock locks each new snapshot, as cairn snapshot lock does. A locked snapshot stays, whatever --keep says.`,
 		example: `
 cairn schedule set docs 1h --keep 24x1h,14x1d,8x1w
 cairn schedule set volume/db "CRON_TZ=Europe/Berlin 30 2 * * *" --keep 14
 cairn schedule set group/shop 1h --keep 24x1h,14x1d
-cairn schedule set type/default 1d --keep 7`,
+cairn schedule set type/default 1d --keep 7 --lock 7d`,
 		features: withOutput | withProject | withDryRun | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if in.Keep == "" && args[1] != cairn.Never {
 				return usagef("schedule set: --keep is missing, and snapshots would fill the pool; give a rule, such as --keep 24x1h,14x1d,8x1w")
+			}
+			if err := r.checkClusterSupportsLock(ctx, in.GetLockSeconds()); err != nil {
+				return err
 			}
 			in.Mutation, in.Target, in.When = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), args[1]
 			resp, err := r.SetSchedule(ctx, in)
@@ -86,6 +93,7 @@ cairn schedule set type/default 1d --keep 7`,
 			return r.print(scheduleView.newRowResult(resp.GetSchedule()))
 		},
 	})
+	addLockFlag(cmd, &in.LockSeconds, "each snapshot")
 	cmd.Flags().StringVar(&in.Keep, "keep", "", "retention rule, such as 24x1h,14x1d,8x1w, or the number of snapshots to keep")
 	return cmd
 }
@@ -147,8 +155,8 @@ func (a *App) newSnapshotPruneCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "prune", args: []arg{anyShareArg}, short: "Delete snapshots that a rule does not keep",
 		long: `Delete snapshots of a share that a rule does not keep, including those taken by hand. The rules are those of --keep in cairn
-schedule set. --dry-run lists the snapshots. Group snapshots stay, and so do snapshots with data that no other replica has
-(cairn replica list --diverged).`,
+schedule set. --dry-run lists the snapshots. Locked snapshots and group snapshots stay, and so do snapshots with data that no
+other replica has (cairn replica list --diverged).`,
 		example:  "cairn snapshot prune docs --keep 14x1d,8x1w --dry-run",
 		features: withOutput | withProject | withDryRun | withConfirm | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
@@ -214,9 +222,9 @@ func (r *runner) checkRetentionRules(ctx context.Context, share string, keep sch
 	return nil
 }
 
-// selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects group
-// snapshots, snapshots that are not yet available, or diverged snapshots (the only copy of writes
-// lost in a failover).
+// selectExpiredSnapshots returns the snapshots that no retention rule keeps. It never selects locked
+// or group snapshots, snapshots that are not yet available, or diverged snapshots (the only copy of
+// writes lost in a failover).
 func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot, now time.Time) ([]*pb.Snapshot, error) {
 	createdAt := make(map[*pb.Snapshot]int64)
 	var rows []*pb.Snapshot
@@ -232,5 +240,6 @@ func selectExpiredSnapshots(keep schedule.Keep, all []*pb.Snapshot, now time.Tim
 			createdAt[s], rows = at.UnixNano(), append(rows, s)
 		}
 	}
-	return schedule.Expired(keep, rows, func(s *pb.Snapshot) int64 { return createdAt[s] }), nil
+	expired := schedule.Expired(keep, rows, func(s *pb.Snapshot) int64 { return createdAt[s] })
+	return slices.DeleteFunc(expired, func(s *pb.Snapshot) bool { return s.GetLockedUntil() != "" }), nil
 }

@@ -54,6 +54,7 @@ var shareView = view[*pb.Share]{
 		{Header: "REDUNDANCY", Wide: true, Cell: formatRedundancy},
 		{Header: "BACKUPS", Wide: true, Cell: formatShareBackups},
 		{Header: "ENCRYPTED", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatBool(s.GetEncryptionKeyId() != "") }},
+		{Header: "LOCKED-UNTIL", Wide: true, omitIfEmpty: true, Cell: lockedUntilColumn[*pb.Share]().Cell},
 	},
 }
 

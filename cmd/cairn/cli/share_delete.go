@@ -22,6 +22,7 @@ var deletedView = view[*pb.Share]{
 		{Header: "GONE", Cell: func(f formatter, s *pb.Share) string { return f.formatAge(s.GetRestorableUntil()) }},
 		{Header: "ID", Cell: func(_ formatter, s *pb.Share) string { return s.GetId() }},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetProject() }},
+		lockedUntilColumn[*pb.Share](),
 	},
 }
 
@@ -34,7 +35,8 @@ snapshots, unless --snapshots deletes them, too. On a terminal it asks for confi
 
 For 7 days, or the period that its type specifies, cairn share restore brings the share back with its data, snapshots
 and access rules. If a pool needs the space earlier, deleted shares are purged oldest first. --now deletes the data
-immediately, even for a share that is already deleted.`,
+immediately, even for a share that is already deleted. A share with locked snapshots stays restorable until the locks
+end, and --now is rejected.`,
 		example:  "cairn share delete docs\ncairn share delete docs --now",
 		features: withOutput | withProject | withDryRun | withWait | withConfirm,
 		run: func(ctx context.Context, r *runner, args []string) error {

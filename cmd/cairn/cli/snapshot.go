@@ -35,6 +35,7 @@ var snapshotView = view[*pb.Snapshot]{
 		}},
 		displayNameColumn[*pb.Snapshot](),
 		{Header: "ENCRYPTED", Wide: true, Cell: func(_ formatter, s *pb.Snapshot) string { return formatBool(s.GetEncryptionKeyId() != "") }},
+		lockedUntilColumn[*pb.Snapshot](),
 	},
 }
 
@@ -49,7 +50,7 @@ const snapshotArgsHelp = "Name the snapshot by share and name, or by one argumen
 
 func (a *App) newSnapshotCmd() *cobra.Command {
 	return a.newParentCommand("snapshot", "Snapshots of shares and volumes",
-		a.newSnapshotCreateCmd(), a.newSnapshotListCmd(), a.newSnapshotShowCmd(), a.newSnapshotDeleteCmd(),
+		a.newSnapshotCreateCmd(), a.newSnapshotListCmd(), a.newSnapshotShowCmd(), a.newSnapshotDeleteCmd(), a.newSnapshotLockCmd(), a.newSnapshotMaxLockCmd(),
 		a.newSnapshotFilesCmd(), a.newSnapshotDownloadCmd(), a.newSnapshotRestoreFilesCmd(), a.newSnapshotAttachCmd(), a.newSnapshotDetachCmd(), a.newSnapshotAttachmentsCmd(),
 		a.newSnapshotAllowCmd(), a.newSnapshotDenyCmd(), a.newSnapshotAccessCmd(), a.newSnapshotManageCmd(), a.newSnapshotUnmanageCmd(), a.newSnapshotPruneCmd())
 }
@@ -84,6 +85,9 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 			if err := cairn.CheckName("snapshot", args[1]); err != nil {
 				return err
 			}
+			if err := r.checkClusterSupportsLock(ctx, in.GetLockSeconds()); err != nil {
+				return err
+			}
 			in.Mutation, in.Share, in.Name, in.Metadata = r.newMutationOptions(), trimKindPrefix(cairn.KindShare, args[0]), args[1], metadata
 			resp, err := r.CreateSnapshot(ctx, in)
 			if err != nil {
@@ -100,6 +104,7 @@ func (a *App) newSnapshotCreateCmd() *cobra.Command {
 	})
 	cmd.Flags().StringVar(&in.Description, "description", "", "free-form description")
 	addDisplayNameFlag(cmd, &in.DisplayName)
+	addLockFlag(cmd, &in.LockSeconds, "the snapshot")
 	cmd.Flags().Var(&metadata, "metadata", "set a metadata key; may be repeated")
 	return cmd
 }

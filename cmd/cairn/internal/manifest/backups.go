@@ -34,7 +34,7 @@ func (p *parser) backupScheduleDecoder(into *scheduleSpec, owner cairn.Kind) fie
 }
 
 func backupScheduleFromPB(s *pb.BackupSchedule) scheduleSpec {
-	return scheduleSpec{s.GetWhen(), s.GetKeep(), s.GetRepository()}
+	return scheduleSpec{when: s.GetWhen(), keep: s.GetKeep(), repository: s.GetRepository()}
 }
 
 func (p scheduleSpec) toBackupSchedulePB() *pb.BackupSchedule {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -42,13 +43,13 @@ func FromListing(l Listing) *Manifest {
 	m := &Manifest{}
 	snapshots, backups := map[[2]string]scheduleSpec{}, map[[2]string]scheduleSpec{}
 	for _, s := range l.Schedules {
-		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = scheduleSpec{when: s.GetWhen(), keep: s.GetKeep()}
+		snapshots[[2]string{s.GetProject(), s.GetTarget()}] = scheduleSpec{when: s.GetWhen(), keep: s.GetKeep(), lock: time.Duration(s.GetLockSeconds()) * time.Second}
 	}
 	for _, b := range l.Backups {
 		if b.GetInheritedFrom() != "" {
 			continue
 		}
-		backups[[2]string{b.GetProject(), addDefaultKindPrefix(b.GetShare())}] = scheduleSpec{b.GetWhen(), b.GetKeep(), b.GetRepository()}
+		backups[[2]string{b.GetProject(), addDefaultKindPrefix(b.GetShare())}] = scheduleSpec{when: b.GetWhen(), keep: b.GetKeep(), repository: b.GetRepository()}
 	}
 	for _, t := range l.Types {
 		m.types = append(m.types, &shareType{

@@ -187,6 +187,9 @@ func (m mapping) addSchedule(key string, p scheduleSpec) {
 	inner.addString("when", p.when)
 	inner.addString("keep", p.keep)
 	inner.addString("to", p.repository)
+	if p.lock != 0 {
+		inner.addString("lock", cairn.FormatDuration(p.lock))
+	}
 	m.add(key, inner.Node)
 }
 

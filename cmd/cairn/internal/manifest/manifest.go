@@ -4,6 +4,7 @@ package manifest
 
 import (
 	"fmt"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -149,7 +150,10 @@ type rule struct {
 func (r rule) clientKey() string { return r.kind + " " + r.who }
 
 // scheduleSpec is a schedule of snapshots or backups.
-type scheduleSpec struct{ when, keep, repository string }
+type scheduleSpec struct {
+	when, keep, repository string
+	lock                   time.Duration
+}
 
 // unsetLimit is the API's value for a quota limit that is not set. Manifest files write it as
 // "shared" or "default".

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"gopkg.in/yaml.v3"
 
@@ -276,14 +277,29 @@ func (p *parser) parseServiceAddress(n *yaml.Node) string {
 
 func (p *parser) snapshotScheduleDecoder(into *scheduleSpec, allowsNever bool) field {
 	return func(n *yaml.Node) {
-		found := p.decodeObject(n, "snapshots", map[string]field{"when": p.nonEmptyTextDecoder(&into.when), "keep": p.nonEmptyTextDecoder(&into.keep)}, "when")
+		found := p.decodeObject(n, "snapshots", map[string]field{
+			"when": p.nonEmptyTextDecoder(&into.when), "keep": p.nonEmptyTextDecoder(&into.keep), "lock": p.lockDecoder(&into.lock),
+		}, "when")
 		switch isNever := into.when == cairn.Never; {
 		case isNever && !allowsNever:
 			p.failf(found.keyPosition("when"), "snapshots: never only exempts a share or volume from its type's schedule; remove the key")
 		case isNever && into.keep != "":
 			p.failf(found.keyPosition("keep"), "snapshots: keep cannot be used with never")
+		case isNever && into.lock != 0:
+			p.failf(found.keyPosition("lock"), "snapshots: lock cannot be used with never")
 		case !isNever && into.keep == "":
 			p.failf(found.Position, "snapshots: keep is missing; for example keep: 24x1h,14x1d")
+		}
+	}
+}
+
+func (p *parser) lockDecoder(into *time.Duration) field {
+	return func(n *yaml.Node) {
+		var text string
+		p.nonEmptyTextDecoder(&text)(n)
+		lock, err := cairn.ParseDuration(text)
+		if *into = lock.Truncate(time.Second); err != nil || *into <= 0 {
+			p.failf(p.positionOf(n), "lock %.40q: want a duration such as 12h or 14d", text)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -301,7 +302,7 @@ func (s *objectPlanner) requireSnapshotSupport(at Position, t *shareType) {
 }
 
 func (s *objectPlanner) planSnapshotSchedule(at Position, want, have scheduleSpec) {
-	s.planSchedule(at, "snapshots", want, have, &pb.SetScheduleRequest{Target: s.target, Project: s.project, When: want.when, Keep: want.keep})
+	s.planSchedule(at, "snapshots", want, have, &pb.SetScheduleRequest{Target: s.target, Project: s.project, When: want.when, Keep: want.keep, LockSeconds: int64(want.lock / time.Second)})
 }
 
 func (s *objectPlanner) planSchedule(at Position, what string, want, have scheduleSpec, request proto.Message) {
@@ -329,6 +330,9 @@ func (p scheduleSpec) String() string {
 	text := p.when
 	if p.keep != "" {
 		text += ", keep " + p.keep
+	}
+	if p.lock != 0 {
+		text += ", lock " + cairn.FormatDuration(p.lock)
 	}
 	if p.repository != "" {
 		text += ", to " + p.repository

@@ -239,7 +239,7 @@ func (p *Plugin) free(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	req := &pb.DeleteShareRequest{Mutation: &pb.Mutation{DryRun: true}, Share: volume.GetId(), Snapshots: true, Now: scratchDisk.MatchString(p.Disk)}
+	req := &pb.DeleteShareRequest{Mutation: &pb.Mutation{DryRun: true}, Share: volume.GetId(), Snapshots: true, Now: scratchDisk.MatchString(p.Disk) && volume.GetLockedUntil() == ""}
 	// A protected volume must keep its hosts.
 	if _, err := p.API.Shares().DeleteShare(ctx, req); err != nil && !errors.Is(err, cairn.ErrInUse) {
 		return err

@@ -1181,7 +1181,9 @@ type GroupSnapshot struct {
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
 	Annotations map[string]string `protobuf:"bytes,14,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// The user who created it; empty if the cluster or an earlier version did.
-	Creator       string `protobuf:"bytes,15,opt,name=creator,proto3" json:"creator,omitempty"`
+	Creator string `protobuf:"bytes,15,opt,name=creator,proto3" json:"creator,omitempty"`
+	// When the last lock of the members' snapshots ends (RFC 3339); empty if none has a lock.
+	LockedUntil   string `protobuf:"bytes,16,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1321,6 +1323,13 @@ func (x *GroupSnapshot) GetCreator() string {
 	return ""
 }
 
+func (x *GroupSnapshot) GetLockedUntil() string {
+	if x != nil {
+		return x.LockedUntil
+	}
+	return ""
+}
+
 // GroupSnapshotMember is the snapshot of one share.
 type GroupSnapshotMember struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1431,7 +1440,9 @@ type CreateGroupSnapshotRequest struct {
 	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
 	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
-	Annotations   map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Locks the members' snapshots for this time; 0 means no lock.
+	LockSeconds   int64 `protobuf:"varint,9,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1520,6 +1531,13 @@ func (x *CreateGroupSnapshotRequest) GetAnnotations() map[string]string {
 		return x.Annotations
 	}
 	return nil
+}
+
+func (x *CreateGroupSnapshotRequest) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
 }
 
 // CreateGroupSnapshotResponse holds the snapshot, most likely still "creating".
@@ -2438,6 +2456,134 @@ func (x *PromoteGroupResponse) GetNotes() []string {
 	return nil
 }
 
+// LockGroupSnapshotRequest names a group snapshot and the duration of its lock.
+type LockGroupSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the group snapshot, or its name together with group.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the group. Required if snapshot is a name.
+	Group string `protobuf:"bytes,3,opt,name=group,proto3" json:"group,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// Time from now until the lock ends.
+	LockSeconds   int64 `protobuf:"varint,5,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockGroupSnapshotRequest) Reset() {
+	*x = LockGroupSnapshotRequest{}
+	mi := &file_cairn_v1_group_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockGroupSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockGroupSnapshotRequest) ProtoMessage() {}
+
+func (x *LockGroupSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_group_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockGroupSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*LockGroupSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *LockGroupSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *LockGroupSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *LockGroupSnapshotRequest) GetGroup() string {
+	if x != nil {
+		return x.Group
+	}
+	return ""
+}
+
+func (x *LockGroupSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *LockGroupSnapshotRequest) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
+}
+
+// LockGroupSnapshotResponse holds the locked group snapshot.
+type LockGroupSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The group snapshot.
+	Snapshot      *GroupSnapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockGroupSnapshotResponse) Reset() {
+	*x = LockGroupSnapshotResponse{}
+	mi := &file_cairn_v1_group_proto_msgTypes[30]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockGroupSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockGroupSnapshotResponse) ProtoMessage() {}
+
+func (x *LockGroupSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_group_proto_msgTypes[30]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockGroupSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*LockGroupSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_group_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *LockGroupSnapshotResponse) GetSnapshot() *GroupSnapshot {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
 var File_cairn_v1_group_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_group_proto_rawDesc = "" +
@@ -2554,7 +2700,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\amembers\x18\x02 \x03(\tR\amembers\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xb3\x05\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xd6\x05\n" +
 	"\rGroupSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1d\n" +
@@ -2573,7 +2719,8 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\aheld_us\x18\f \x01(\x03R\x06heldUs\x12&\n" +
 	"\fdisplay_name\x18\r \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12J\n" +
 	"\vannotations\x18\x0e \x03(\v2(.cairn.v1.GroupSnapshot.AnnotationsEntryR\vannotations\x12\x18\n" +
-	"\acreator\x18\x0f \x01(\tR\acreator\x1a;\n" +
+	"\acreator\x18\x0f \x01(\tR\acreator\x12!\n" +
+	"\flocked_until\x18\x10 \x01(\tR\vlockedUntil\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -2587,7 +2734,7 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x06status\x18\x03 \x01(\tR\x06status\x12\x12\n" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x14\n" +
 	"\x05share\x18\x05 \x01(\tR\x05share\x12\x1a\n" +
-	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"\x91\x04\n" +
+	"\bprotocol\x18\x06 \x01(\tR\bprotocol\"\xb4\x04\n" +
 	"\x1aCreateGroupSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x18\n" +
@@ -2596,7 +2743,8 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12N\n" +
 	"\bmetadata\x18\x06 \x03(\v22.cairn.v1.CreateGroupSnapshotRequest.MetadataEntryR\bmetadata\x12&\n" +
 	"\fdisplay_name\x18\a \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12W\n" +
-	"\vannotations\x18\b \x03(\v25.cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntryR\vannotations\x1a;\n" +
+	"\vannotations\x18\b \x03(\v25.cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntryR\vannotations\x12!\n" +
+	"\flock_seconds\x18\t \x01(\x03R\vlockSeconds\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -2667,7 +2815,15 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x05event\x18\x02 \x01(\x04R\x05event\x12\x18\n" +
 	"\amembers\x18\x03 \x03(\tR\amembers\x12\"\n" +
 	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\x12\x14\n" +
-	"\x05notes\x18\x05 \x03(\tR\x05notes2\x81\b\n" +
+	"\x05notes\x18\x05 \x03(\tR\x05notes\"\xb9\x01\n" +
+	"\x18LockGroupSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\tR\x05group\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12!\n" +
+	"\flock_seconds\x18\x05 \x01(\x03R\vlockSeconds\"P\n" +
+	"\x19LockGroupSnapshotResponse\x123\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x17.cairn.v1.GroupSnapshotR\bsnapshot2\xdf\b\n" +
 	"\fGroupService\x12J\n" +
 	"\vCreateGroup\x12\x1c.cairn.v1.CreateGroupRequest\x1a\x1d.cairn.v1.CreateGroupResponse\x12A\n" +
 	"\bGetGroup\x12\x19.cairn.v1.GetGroupRequest\x1a\x1a.cairn.v1.GetGroupResponse\x12G\n" +
@@ -2678,7 +2834,8 @@ const file_cairn_v1_group_proto_rawDesc = "" +
 	"\x13CreateGroupSnapshot\x12$.cairn.v1.CreateGroupSnapshotRequest\x1a%.cairn.v1.CreateGroupSnapshotResponse\x12Y\n" +
 	"\x10GetGroupSnapshot\x12!.cairn.v1.GetGroupSnapshotRequest\x1a\".cairn.v1.GetGroupSnapshotResponse\x12_\n" +
 	"\x12ListGroupSnapshots\x12#.cairn.v1.ListGroupSnapshotsRequest\x1a$.cairn.v1.ListGroupSnapshotsResponse\x12b\n" +
-	"\x13UpdateGroupSnapshot\x12$.cairn.v1.UpdateGroupSnapshotRequest\x1a%.cairn.v1.UpdateGroupSnapshotResponse\x12b\n" +
+	"\x13UpdateGroupSnapshot\x12$.cairn.v1.UpdateGroupSnapshotRequest\x1a%.cairn.v1.UpdateGroupSnapshotResponse\x12\\\n" +
+	"\x11LockGroupSnapshot\x12\".cairn.v1.LockGroupSnapshotRequest\x1a#.cairn.v1.LockGroupSnapshotResponse\x12b\n" +
 	"\x13DeleteGroupSnapshot\x12$.cairn.v1.DeleteGroupSnapshotRequest\x1a%.cairn.v1.DeleteGroupSnapshotResponse\x12J\n" +
 	"\vRevertGroup\x12\x1c.cairn.v1.RevertGroupRequest\x1a\x1d.cairn.v1.RevertGroupResponse\x12M\n" +
 	"\fPromoteGroup\x12\x1d.cairn.v1.PromoteGroupRequest\x1a\x1e.cairn.v1.PromoteGroupResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -2695,7 +2852,7 @@ func file_cairn_v1_group_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_group_proto_rawDescData
 }
 
-var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
+var file_cairn_v1_group_proto_msgTypes = make([]protoimpl.MessageInfo, 40)
 var file_cairn_v1_group_proto_goTypes = []any{
 	(*Group)(nil),                       // 0: cairn.v1.Group
 	(*GroupPool)(nil),                   // 1: cairn.v1.GroupPool
@@ -2726,92 +2883,98 @@ var file_cairn_v1_group_proto_goTypes = []any{
 	(*RevertGroupResponse)(nil),         // 26: cairn.v1.RevertGroupResponse
 	(*PromoteGroupRequest)(nil),         // 27: cairn.v1.PromoteGroupRequest
 	(*PromoteGroupResponse)(nil),        // 28: cairn.v1.PromoteGroupResponse
-	nil,                                 // 29: cairn.v1.Group.MetadataEntry
-	nil,                                 // 30: cairn.v1.Group.AnnotationsEntry
-	nil,                                 // 31: cairn.v1.CreateGroupRequest.MetadataEntry
-	nil,                                 // 32: cairn.v1.CreateGroupRequest.AnnotationsEntry
-	nil,                                 // 33: cairn.v1.UpdateGroupRequest.SetMetadataEntry
-	nil,                                 // 34: cairn.v1.GroupSnapshot.MetadataEntry
-	nil,                                 // 35: cairn.v1.GroupSnapshot.AnnotationsEntry
-	nil,                                 // 36: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	nil,                                 // 37: cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
-	(*Fault)(nil),                       // 38: cairn.v1.Fault
-	(*Mutation)(nil),                    // 39: cairn.v1.Mutation
-	(*Task)(nil),                        // 40: cairn.v1.Task
-	(*Read)(nil),                        // 41: cairn.v1.Read
+	(*LockGroupSnapshotRequest)(nil),    // 29: cairn.v1.LockGroupSnapshotRequest
+	(*LockGroupSnapshotResponse)(nil),   // 30: cairn.v1.LockGroupSnapshotResponse
+	nil,                                 // 31: cairn.v1.Group.MetadataEntry
+	nil,                                 // 32: cairn.v1.Group.AnnotationsEntry
+	nil,                                 // 33: cairn.v1.CreateGroupRequest.MetadataEntry
+	nil,                                 // 34: cairn.v1.CreateGroupRequest.AnnotationsEntry
+	nil,                                 // 35: cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	nil,                                 // 36: cairn.v1.GroupSnapshot.MetadataEntry
+	nil,                                 // 37: cairn.v1.GroupSnapshot.AnnotationsEntry
+	nil,                                 // 38: cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	nil,                                 // 39: cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	(*Fault)(nil),                       // 40: cairn.v1.Fault
+	(*Mutation)(nil),                    // 41: cairn.v1.Mutation
+	(*Task)(nil),                        // 42: cairn.v1.Task
+	(*Read)(nil),                        // 43: cairn.v1.Read
 }
 var file_cairn_v1_group_proto_depIdxs = []int32{
-	29, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
+	31, // 0: cairn.v1.Group.metadata:type_name -> cairn.v1.Group.MetadataEntry
 	2,  // 1: cairn.v1.Group.members:type_name -> cairn.v1.GroupMember
-	30, // 2: cairn.v1.Group.annotations:type_name -> cairn.v1.Group.AnnotationsEntry
+	32, // 2: cairn.v1.Group.annotations:type_name -> cairn.v1.Group.AnnotationsEntry
 	1,  // 3: cairn.v1.Group.pool:type_name -> cairn.v1.GroupPool
-	38, // 4: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
-	39, // 5: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	31, // 6: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
-	32, // 7: cairn.v1.CreateGroupRequest.annotations:type_name -> cairn.v1.CreateGroupRequest.AnnotationsEntry
+	40, // 4: cairn.v1.GroupMember.fault:type_name -> cairn.v1.Fault
+	41, // 5: cairn.v1.CreateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 6: cairn.v1.CreateGroupRequest.metadata:type_name -> cairn.v1.CreateGroupRequest.MetadataEntry
+	34, // 7: cairn.v1.CreateGroupRequest.annotations:type_name -> cairn.v1.CreateGroupRequest.AnnotationsEntry
 	0,  // 8: cairn.v1.CreateGroupResponse.group:type_name -> cairn.v1.Group
-	40, // 9: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
-	41, // 10: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
+	42, // 9: cairn.v1.CreateGroupResponse.task:type_name -> cairn.v1.Task
+	43, // 10: cairn.v1.GetGroupRequest.read:type_name -> cairn.v1.Read
 	0,  // 11: cairn.v1.GetGroupResponse.group:type_name -> cairn.v1.Group
-	41, // 12: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
+	43, // 12: cairn.v1.ListGroupsRequest.read:type_name -> cairn.v1.Read
 	0,  // 13: cairn.v1.ListGroupsResponse.groups:type_name -> cairn.v1.Group
-	39, // 14: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	33, // 15: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
+	41, // 14: cairn.v1.UpdateGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	35, // 15: cairn.v1.UpdateGroupRequest.set_metadata:type_name -> cairn.v1.UpdateGroupRequest.SetMetadataEntry
 	0,  // 16: cairn.v1.UpdateGroupResponse.group:type_name -> cairn.v1.Group
-	39, // 17: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
-	40, // 18: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
-	38, // 19: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
-	34, // 20: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
+	41, // 17: cairn.v1.DeleteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 18: cairn.v1.DeleteGroupResponse.task:type_name -> cairn.v1.Task
+	40, // 19: cairn.v1.GroupSnapshot.fault:type_name -> cairn.v1.Fault
+	36, // 20: cairn.v1.GroupSnapshot.metadata:type_name -> cairn.v1.GroupSnapshot.MetadataEntry
 	14, // 21: cairn.v1.GroupSnapshot.members:type_name -> cairn.v1.GroupSnapshotMember
-	35, // 22: cairn.v1.GroupSnapshot.annotations:type_name -> cairn.v1.GroupSnapshot.AnnotationsEntry
-	39, // 23: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 24: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
-	37, // 25: cairn.v1.CreateGroupSnapshotRequest.annotations:type_name -> cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
+	37, // 22: cairn.v1.GroupSnapshot.annotations:type_name -> cairn.v1.GroupSnapshot.AnnotationsEntry
+	41, // 23: cairn.v1.CreateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	38, // 24: cairn.v1.CreateGroupSnapshotRequest.metadata:type_name -> cairn.v1.CreateGroupSnapshotRequest.MetadataEntry
+	39, // 25: cairn.v1.CreateGroupSnapshotRequest.annotations:type_name -> cairn.v1.CreateGroupSnapshotRequest.AnnotationsEntry
 	13, // 26: cairn.v1.CreateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	40, // 27: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	41, // 28: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
+	42, // 27: cairn.v1.CreateGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	43, // 28: cairn.v1.GetGroupSnapshotRequest.read:type_name -> cairn.v1.Read
 	13, // 29: cairn.v1.GetGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	41, // 30: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
+	43, // 30: cairn.v1.ListGroupSnapshotsRequest.read:type_name -> cairn.v1.Read
 	13, // 31: cairn.v1.ListGroupSnapshotsResponse.snapshots:type_name -> cairn.v1.GroupSnapshot
-	39, // 32: cairn.v1.UpdateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 32: cairn.v1.UpdateGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
 	13, // 33: cairn.v1.UpdateGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
-	39, // 34: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	40, // 35: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
-	39, // 36: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	41, // 34: cairn.v1.DeleteGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 35: cairn.v1.DeleteGroupSnapshotResponse.task:type_name -> cairn.v1.Task
+	41, // 36: cairn.v1.RevertGroupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 37: cairn.v1.RevertGroupResponse.group:type_name -> cairn.v1.Group
-	40, // 38: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
-	39, // 39: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 38: cairn.v1.RevertGroupResponse.task:type_name -> cairn.v1.Task
+	41, // 39: cairn.v1.PromoteGroupRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 40: cairn.v1.PromoteGroupResponse.group:type_name -> cairn.v1.Group
-	40, // 41: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
-	3,  // 42: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
-	5,  // 43: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
-	7,  // 44: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
-	9,  // 45: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
-	11, // 46: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
-	15, // 47: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
-	17, // 48: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
-	19, // 49: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
-	21, // 50: cairn.v1.GroupService.UpdateGroupSnapshot:input_type -> cairn.v1.UpdateGroupSnapshotRequest
-	23, // 51: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
-	25, // 52: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
-	27, // 53: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
-	4,  // 54: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
-	6,  // 55: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
-	8,  // 56: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
-	10, // 57: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
-	12, // 58: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
-	16, // 59: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
-	18, // 60: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
-	20, // 61: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
-	22, // 62: cairn.v1.GroupService.UpdateGroupSnapshot:output_type -> cairn.v1.UpdateGroupSnapshotResponse
-	24, // 63: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
-	26, // 64: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
-	28, // 65: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
-	54, // [54:66] is the sub-list for method output_type
-	42, // [42:54] is the sub-list for method input_type
-	42, // [42:42] is the sub-list for extension type_name
-	42, // [42:42] is the sub-list for extension extendee
-	0,  // [0:42] is the sub-list for field type_name
+	42, // 41: cairn.v1.PromoteGroupResponse.task:type_name -> cairn.v1.Task
+	41, // 42: cairn.v1.LockGroupSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 43: cairn.v1.LockGroupSnapshotResponse.snapshot:type_name -> cairn.v1.GroupSnapshot
+	3,  // 44: cairn.v1.GroupService.CreateGroup:input_type -> cairn.v1.CreateGroupRequest
+	5,  // 45: cairn.v1.GroupService.GetGroup:input_type -> cairn.v1.GetGroupRequest
+	7,  // 46: cairn.v1.GroupService.ListGroups:input_type -> cairn.v1.ListGroupsRequest
+	9,  // 47: cairn.v1.GroupService.UpdateGroup:input_type -> cairn.v1.UpdateGroupRequest
+	11, // 48: cairn.v1.GroupService.DeleteGroup:input_type -> cairn.v1.DeleteGroupRequest
+	15, // 49: cairn.v1.GroupService.CreateGroupSnapshot:input_type -> cairn.v1.CreateGroupSnapshotRequest
+	17, // 50: cairn.v1.GroupService.GetGroupSnapshot:input_type -> cairn.v1.GetGroupSnapshotRequest
+	19, // 51: cairn.v1.GroupService.ListGroupSnapshots:input_type -> cairn.v1.ListGroupSnapshotsRequest
+	21, // 52: cairn.v1.GroupService.UpdateGroupSnapshot:input_type -> cairn.v1.UpdateGroupSnapshotRequest
+	29, // 53: cairn.v1.GroupService.LockGroupSnapshot:input_type -> cairn.v1.LockGroupSnapshotRequest
+	23, // 54: cairn.v1.GroupService.DeleteGroupSnapshot:input_type -> cairn.v1.DeleteGroupSnapshotRequest
+	25, // 55: cairn.v1.GroupService.RevertGroup:input_type -> cairn.v1.RevertGroupRequest
+	27, // 56: cairn.v1.GroupService.PromoteGroup:input_type -> cairn.v1.PromoteGroupRequest
+	4,  // 57: cairn.v1.GroupService.CreateGroup:output_type -> cairn.v1.CreateGroupResponse
+	6,  // 58: cairn.v1.GroupService.GetGroup:output_type -> cairn.v1.GetGroupResponse
+	8,  // 59: cairn.v1.GroupService.ListGroups:output_type -> cairn.v1.ListGroupsResponse
+	10, // 60: cairn.v1.GroupService.UpdateGroup:output_type -> cairn.v1.UpdateGroupResponse
+	12, // 61: cairn.v1.GroupService.DeleteGroup:output_type -> cairn.v1.DeleteGroupResponse
+	16, // 62: cairn.v1.GroupService.CreateGroupSnapshot:output_type -> cairn.v1.CreateGroupSnapshotResponse
+	18, // 63: cairn.v1.GroupService.GetGroupSnapshot:output_type -> cairn.v1.GetGroupSnapshotResponse
+	20, // 64: cairn.v1.GroupService.ListGroupSnapshots:output_type -> cairn.v1.ListGroupSnapshotsResponse
+	22, // 65: cairn.v1.GroupService.UpdateGroupSnapshot:output_type -> cairn.v1.UpdateGroupSnapshotResponse
+	30, // 66: cairn.v1.GroupService.LockGroupSnapshot:output_type -> cairn.v1.LockGroupSnapshotResponse
+	24, // 67: cairn.v1.GroupService.DeleteGroupSnapshot:output_type -> cairn.v1.DeleteGroupSnapshotResponse
+	26, // 68: cairn.v1.GroupService.RevertGroup:output_type -> cairn.v1.RevertGroupResponse
+	28, // 69: cairn.v1.GroupService.PromoteGroup:output_type -> cairn.v1.PromoteGroupResponse
+	57, // [57:70] is the sub-list for method output_type
+	44, // [44:57] is the sub-list for method input_type
+	44, // [44:44] is the sub-list for extension type_name
+	44, // [44:44] is the sub-list for extension extendee
+	0,  // [0:44] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_group_proto_init() }
@@ -2832,7 +2995,7 @@ func file_cairn_v1_group_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_group_proto_rawDesc), len(file_cairn_v1_group_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   38,
+			NumMessages:   40,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -28,6 +28,7 @@ const (
 	GroupService_GetGroupSnapshot_FullMethodName    = "/cairn.v1.GroupService/GetGroupSnapshot"
 	GroupService_ListGroupSnapshots_FullMethodName  = "/cairn.v1.GroupService/ListGroupSnapshots"
 	GroupService_UpdateGroupSnapshot_FullMethodName = "/cairn.v1.GroupService/UpdateGroupSnapshot"
+	GroupService_LockGroupSnapshot_FullMethodName   = "/cairn.v1.GroupService/LockGroupSnapshot"
 	GroupService_DeleteGroupSnapshot_FullMethodName = "/cairn.v1.GroupService/DeleteGroupSnapshot"
 	GroupService_RevertGroup_FullMethodName         = "/cairn.v1.GroupService/RevertGroup"
 	GroupService_PromoteGroup_FullMethodName        = "/cairn.v1.GroupService/PromoteGroup"
@@ -63,6 +64,8 @@ type GroupServiceClient interface {
 	ListGroupSnapshots(ctx context.Context, in *ListGroupSnapshotsRequest, opts ...grpc.CallOption) (*ListGroupSnapshotsResponse, error)
 	// UpdateGroupSnapshot changes the display name and description of a group snapshot.
 	UpdateGroupSnapshot(ctx context.Context, in *UpdateGroupSnapshotRequest, opts ...grpc.CallOption) (*UpdateGroupSnapshotResponse, error)
+	// LockGroupSnapshot locks the snapshots of all members, as LockSnapshot does.
+	LockGroupSnapshot(ctx context.Context, in *LockGroupSnapshotRequest, opts ...grpc.CallOption) (*LockGroupSnapshotResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error)
 	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
@@ -170,6 +173,16 @@ func (c *groupServiceClient) UpdateGroupSnapshot(ctx context.Context, in *Update
 	return out, nil
 }
 
+func (c *groupServiceClient) LockGroupSnapshot(ctx context.Context, in *LockGroupSnapshotRequest, opts ...grpc.CallOption) (*LockGroupSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockGroupSnapshotResponse)
+	err := c.cc.Invoke(ctx, GroupService_LockGroupSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *groupServiceClient) DeleteGroupSnapshot(ctx context.Context, in *DeleteGroupSnapshotRequest, opts ...grpc.CallOption) (*DeleteGroupSnapshotResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(DeleteGroupSnapshotResponse)
@@ -230,6 +243,8 @@ type GroupServiceServer interface {
 	ListGroupSnapshots(context.Context, *ListGroupSnapshotsRequest) (*ListGroupSnapshotsResponse, error)
 	// UpdateGroupSnapshot changes the display name and description of a group snapshot.
 	UpdateGroupSnapshot(context.Context, *UpdateGroupSnapshotRequest) (*UpdateGroupSnapshotResponse, error)
+	// LockGroupSnapshot locks the snapshots of all members, as LockSnapshot does.
+	LockGroupSnapshot(context.Context, *LockGroupSnapshotRequest) (*LockGroupSnapshotResponse, error)
 	// DeleteGroupSnapshot deletes the snapshots of all members.
 	DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error)
 	// RevertGroup reverts all members to a group snapshot. If one member cannot be reverted, none is.
@@ -273,6 +288,9 @@ func (UnimplementedGroupServiceServer) ListGroupSnapshots(context.Context, *List
 }
 func (UnimplementedGroupServiceServer) UpdateGroupSnapshot(context.Context, *UpdateGroupSnapshotRequest) (*UpdateGroupSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateGroupSnapshot not implemented")
+}
+func (UnimplementedGroupServiceServer) LockGroupSnapshot(context.Context, *LockGroupSnapshotRequest) (*LockGroupSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LockGroupSnapshot not implemented")
 }
 func (UnimplementedGroupServiceServer) DeleteGroupSnapshot(context.Context, *DeleteGroupSnapshotRequest) (*DeleteGroupSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method DeleteGroupSnapshot not implemented")
@@ -466,6 +484,24 @@ func _GroupService_UpdateGroupSnapshot_Handler(srv interface{}, ctx context.Cont
 	return interceptor(ctx, in, info, handler)
 }
 
+func _GroupService_LockGroupSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockGroupSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(GroupServiceServer).LockGroupSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: GroupService_LockGroupSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(GroupServiceServer).LockGroupSnapshot(ctx, req.(*LockGroupSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _GroupService_DeleteGroupSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(DeleteGroupSnapshotRequest)
 	if err := dec(in); err != nil {
@@ -562,6 +598,10 @@ var GroupService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateGroupSnapshot",
 			Handler:    _GroupService_UpdateGroupSnapshot_Handler,
+		},
+		{
+			MethodName: "LockGroupSnapshot",
+			Handler:    _GroupService_LockGroupSnapshot_Handler,
 		},
 		{
 			MethodName: "DeleteGroupSnapshot",

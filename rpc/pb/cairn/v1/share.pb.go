@@ -150,8 +150,11 @@ type Share struct {
 	// ID of the key that encrypts the data; empty if the cluster does not encrypt it. Clones have the
 	// key of their source.
 	EncryptionKeyId string `protobuf:"bytes,80,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// When the last lock of its snapshots ends (RFC 3339); empty if none has a lock. If the share is
+	// deleted, it stays restorable until then, and counts against quotas.
+	LockedUntil   string `protobuf:"bytes,85,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Share) Reset() {
@@ -586,6 +589,13 @@ func (x *Share) GetWarnAtPercent() int32 {
 func (x *Share) GetEncryptionKeyId() string {
 	if x != nil {
 		return x.EncryptionKeyId
+	}
+	return ""
+}
+
+func (x *Share) GetLockedUntil() string {
+	if x != nil {
+		return x.LockedUntil
 	}
 	return ""
 }
@@ -4704,7 +4714,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\xf0\x11\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\x93\x12\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4775,7 +4785,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"durability\x18F \x01(\tR\n" +
 	"durability\x12+\n" +
 	"\x0fwarn_at_percent\x18G \x01(\x05H\x01R\rwarnAtPercent\x88\x01\x01\x12*\n" +
-	"\x11encryption_key_id\x18P \x01(\tR\x0fencryptionKeyId\x1a;\n" +
+	"\x11encryption_key_id\x18P \x01(\tR\x0fencryptionKeyId\x12!\n" +
+	"\flocked_until\x18U \x01(\tR\vlockedUntil\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +

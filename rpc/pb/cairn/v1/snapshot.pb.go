@@ -70,8 +70,10 @@ type Snapshot struct {
 	Origin string `protobuf:"bytes,21,opt,name=origin,proto3" json:"origin,omitempty"`
 	// As in Share. It is empty if the snapshot was taken before its share was encrypted.
 	EncryptionKeyId string `protobuf:"bytes,30,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// When the snapshot's lock ends (RFC 3339); empty if it has none. No user can delete it earlier.
+	LockedUntil   string `protobuf:"bytes,22,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Snapshot) Reset() {
@@ -258,6 +260,13 @@ func (x *Snapshot) GetEncryptionKeyId() string {
 	return ""
 }
 
+func (x *Snapshot) GetLockedUntil() string {
+	if x != nil {
+		return x.LockedUntil
+	}
+	return ""
+}
+
 // CreateSnapshotRequest names the share and the new snapshot.
 type CreateSnapshotRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -276,7 +285,9 @@ type CreateSnapshotRequest struct {
 	// Free text of up to 255 characters that need not be unique. If absent, clients show the name.
 	DisplayName *string `protobuf:"bytes,7,opt,name=display_name,json=displayName,proto3,oneof" json:"display_name,omitempty"`
 	// Key-value pairs that programs keep apart from the user's metadata. See Annotate.
-	Annotations   map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	Annotations map[string]string `protobuf:"bytes,8,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Locks the snapshot for this time, as LockSnapshot does; 0 means no lock.
+	LockSeconds   int64 `protobuf:"varint,9,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -365,6 +376,13 @@ func (x *CreateSnapshotRequest) GetAnnotations() map[string]string {
 		return x.Annotations
 	}
 	return nil
+}
+
+func (x *CreateSnapshotRequest) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
 }
 
 // CreateSnapshotResponse holds the snapshot, most likely still "creating".
@@ -1201,7 +1219,9 @@ type Schedule struct {
 	// When the schedule takes the next snapshot (RFC 3339).
 	NextAt string `protobuf:"bytes,7,opt,name=next_at,json=nextAt,proto3" json:"next_at,omitempty"`
 	// ID of the share or group; empty for a type.
-	TargetId      string `protobuf:"bytes,8,opt,name=target_id,json=targetId,proto3" json:"target_id,omitempty"`
+	TargetId string `protobuf:"bytes,8,opt,name=target_id,json=targetId,proto3" json:"target_id,omitempty"`
+	// How long each new snapshot is locked; 0 means no lock.
+	LockSeconds   int64 `protobuf:"varint,9,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1292,6 +1312,13 @@ func (x *Schedule) GetTargetId() string {
 	return ""
 }
 
+func (x *Schedule) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
+}
+
 // SetScheduleRequest names a share, a group or a type, and its new schedule.
 type SetScheduleRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1304,7 +1331,9 @@ type SetScheduleRequest struct {
 	// As in Schedule. Empty removes the schedule and retains its snapshots.
 	When string `protobuf:"bytes,4,opt,name=when,proto3" json:"when,omitempty"`
 	// As in Schedule.
-	Keep          string `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
+	Keep string `protobuf:"bytes,5,opt,name=keep,proto3" json:"keep,omitempty"`
+	// As in Schedule. The locks of existing snapshots do not change.
+	LockSeconds   int64 `protobuf:"varint,6,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1372,6 +1401,13 @@ func (x *SetScheduleRequest) GetKeep() string {
 		return x.Keep
 	}
 	return ""
+}
+
+func (x *SetScheduleRequest) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
 }
 
 // SetScheduleResponse holds the schedule.
@@ -1713,6 +1749,318 @@ func (x *UpdateSnapshotResponse) GetSnapshot() *Snapshot {
 	return nil
 }
 
+// LockSnapshotRequest names a snapshot and the duration of its lock.
+type LockSnapshotRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// ID of the snapshot, or its name together with share.
+	Snapshot string `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	// ID or name of the share. Required if snapshot is a name.
+	Share string `protobuf:"bytes,3,opt,name=share,proto3" json:"share,omitempty"`
+	// Project in which names are resolved; empty means the caller's.
+	Project string `protobuf:"bytes,4,opt,name=project,proto3" json:"project,omitempty"`
+	// Time from now until the lock ends.
+	LockSeconds   int64 `protobuf:"varint,5,opt,name=lock_seconds,json=lockSeconds,proto3" json:"lock_seconds,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockSnapshotRequest) Reset() {
+	*x = LockSnapshotRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockSnapshotRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockSnapshotRequest) ProtoMessage() {}
+
+func (x *LockSnapshotRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockSnapshotRequest.ProtoReflect.Descriptor instead.
+func (*LockSnapshotRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{20}
+}
+
+func (x *LockSnapshotRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *LockSnapshotRequest) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
+	}
+	return ""
+}
+
+func (x *LockSnapshotRequest) GetShare() string {
+	if x != nil {
+		return x.Share
+	}
+	return ""
+}
+
+func (x *LockSnapshotRequest) GetProject() string {
+	if x != nil {
+		return x.Project
+	}
+	return ""
+}
+
+func (x *LockSnapshotRequest) GetLockSeconds() int64 {
+	if x != nil {
+		return x.LockSeconds
+	}
+	return 0
+}
+
+// LockSnapshotResponse holds the locked snapshot.
+type LockSnapshotResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The snapshot.
+	Snapshot      *Snapshot `protobuf:"bytes,1,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LockSnapshotResponse) Reset() {
+	*x = LockSnapshotResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LockSnapshotResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LockSnapshotResponse) ProtoMessage() {}
+
+func (x *LockSnapshotResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LockSnapshotResponse.ProtoReflect.Descriptor instead.
+func (*LockSnapshotResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{21}
+}
+
+func (x *LockSnapshotResponse) GetSnapshot() *Snapshot {
+	if x != nil {
+		return x.Snapshot
+	}
+	return nil
+}
+
+// GetMaxLockRequest has only the options of the read.
+type GetMaxLockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Consistency options of the read.
+	Read          *Read `protobuf:"bytes,1,opt,name=read,proto3" json:"read,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetMaxLockRequest) Reset() {
+	*x = GetMaxLockRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMaxLockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMaxLockRequest) ProtoMessage() {}
+
+func (x *GetMaxLockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMaxLockRequest.ProtoReflect.Descriptor instead.
+func (*GetMaxLockRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *GetMaxLockRequest) GetRead() *Read {
+	if x != nil {
+		return x.Read
+	}
+	return nil
+}
+
+// GetMaxLockResponse holds the maximum.
+type GetMaxLockResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The total time for which one snapshot can be locked.
+	MaxLockSeconds int64 `protobuf:"varint,1,opt,name=max_lock_seconds,json=maxLockSeconds,proto3" json:"max_lock_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *GetMaxLockResponse) Reset() {
+	*x = GetMaxLockResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetMaxLockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetMaxLockResponse) ProtoMessage() {}
+
+func (x *GetMaxLockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetMaxLockResponse.ProtoReflect.Descriptor instead.
+func (*GetMaxLockResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{23}
+}
+
+func (x *GetMaxLockResponse) GetMaxLockSeconds() int64 {
+	if x != nil {
+		return x.MaxLockSeconds
+	}
+	return 0
+}
+
+// SetMaxLockRequest has the new maximum.
+type SetMaxLockRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// The total time for which one snapshot can be locked, up to 366 days.
+	MaxLockSeconds int64 `protobuf:"varint,2,opt,name=max_lock_seconds,json=maxLockSeconds,proto3" json:"max_lock_seconds,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *SetMaxLockRequest) Reset() {
+	*x = SetMaxLockRequest{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMaxLockRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMaxLockRequest) ProtoMessage() {}
+
+func (x *SetMaxLockRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMaxLockRequest.ProtoReflect.Descriptor instead.
+func (*SetMaxLockRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{24}
+}
+
+func (x *SetMaxLockRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *SetMaxLockRequest) GetMaxLockSeconds() int64 {
+	if x != nil {
+		return x.MaxLockSeconds
+	}
+	return 0
+}
+
+// SetMaxLockResponse is empty.
+type SetMaxLockResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetMaxLockResponse) Reset() {
+	*x = SetMaxLockResponse{}
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[25]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetMaxLockResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetMaxLockResponse) ProtoMessage() {}
+
+func (x *SetMaxLockResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[25]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetMaxLockResponse.ProtoReflect.Descriptor instead.
+func (*SetMaxLockResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{25}
+}
+
 // SnapshotFile is a directory entry in a snapshot.
 type SnapshotFile struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1732,7 +2080,7 @@ type SnapshotFile struct {
 
 func (x *SnapshotFile) Reset() {
 	*x = SnapshotFile{}
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1744,7 +2092,7 @@ func (x *SnapshotFile) String() string {
 func (*SnapshotFile) ProtoMessage() {}
 
 func (x *SnapshotFile) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[20]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1757,7 +2105,7 @@ func (x *SnapshotFile) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotFile.ProtoReflect.Descriptor instead.
 func (*SnapshotFile) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{20}
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *SnapshotFile) GetName() []byte {
@@ -1817,7 +2165,7 @@ type ListSnapshotFilesRequest struct {
 
 func (x *ListSnapshotFilesRequest) Reset() {
 	*x = ListSnapshotFilesRequest{}
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1829,7 +2177,7 @@ func (x *ListSnapshotFilesRequest) String() string {
 func (*ListSnapshotFilesRequest) ProtoMessage() {}
 
 func (x *ListSnapshotFilesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[21]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1842,7 +2190,7 @@ func (x *ListSnapshotFilesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotFilesRequest.ProtoReflect.Descriptor instead.
 func (*ListSnapshotFilesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{21}
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ListSnapshotFilesRequest) GetSnapshot() string {
@@ -1900,7 +2248,7 @@ type ListSnapshotFilesResponse struct {
 
 func (x *ListSnapshotFilesResponse) Reset() {
 	*x = ListSnapshotFilesResponse{}
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1912,7 +2260,7 @@ func (x *ListSnapshotFilesResponse) String() string {
 func (*ListSnapshotFilesResponse) ProtoMessage() {}
 
 func (x *ListSnapshotFilesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[22]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1925,7 +2273,7 @@ func (x *ListSnapshotFilesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSnapshotFilesResponse.ProtoReflect.Descriptor instead.
 func (*ListSnapshotFilesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{22}
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *ListSnapshotFilesResponse) GetFiles() []*SnapshotFile {
@@ -1959,7 +2307,7 @@ type ReadSnapshotFileRequest struct {
 
 func (x *ReadSnapshotFileRequest) Reset() {
 	*x = ReadSnapshotFileRequest{}
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1971,7 +2319,7 @@ func (x *ReadSnapshotFileRequest) String() string {
 func (*ReadSnapshotFileRequest) ProtoMessage() {}
 
 func (x *ReadSnapshotFileRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[23]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1984,7 +2332,7 @@ func (x *ReadSnapshotFileRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotFileRequest.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotFileRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{23}
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *ReadSnapshotFileRequest) GetSnapshot() string {
@@ -2028,7 +2376,7 @@ type ReadSnapshotFileResponse struct {
 
 func (x *ReadSnapshotFileResponse) Reset() {
 	*x = ReadSnapshotFileResponse{}
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2040,7 +2388,7 @@ func (x *ReadSnapshotFileResponse) String() string {
 func (*ReadSnapshotFileResponse) ProtoMessage() {}
 
 func (x *ReadSnapshotFileResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_snapshot_proto_msgTypes[24]
+	mi := &file_cairn_v1_snapshot_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2053,7 +2401,7 @@ func (x *ReadSnapshotFileResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadSnapshotFileResponse.ProtoReflect.Descriptor instead.
 func (*ReadSnapshotFileResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{24}
+	return file_cairn_v1_snapshot_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *ReadSnapshotFileResponse) GetFile() *SnapshotFile {
@@ -2074,7 +2422,7 @@ var File_cairn_v1_snapshot_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\n" +
-	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\x94\a\n" +
+	"\x17cairn/v1/snapshot.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xb7\a\n" +
 	"\bSnapshot\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x1d\n" +
@@ -2100,14 +2448,15 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\bprotocol\x18\x13 \x01(\tR\bprotocol\x12*\n" +
 	"\x11group_snapshot_id\x18\x14 \x01(\tR\x0fgroupSnapshotId\x12\x16\n" +
 	"\x06origin\x18\x15 \x01(\tR\x06origin\x12*\n" +
-	"\x11encryption_key_id\x18\x1e \x01(\tR\x0fencryptionKeyId\x1a;\n" +
+	"\x11encryption_key_id\x18\x1e \x01(\tR\x0fencryptionKeyId\x12!\n" +
+	"\flocked_until\x18\x16 \x01(\tR\vlockedUntil\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
 	"\x10AnnotationsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x0f\n" +
-	"\r_display_name\"\x82\x04\n" +
+	"\r_display_name\"\xa5\x04\n" +
 	"\x15CreateSnapshotRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x14\n" +
 	"\x05share\x18\x02 \x01(\tR\x05share\x12\x18\n" +
@@ -2116,7 +2465,8 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\vdescription\x18\x05 \x01(\tR\vdescription\x12I\n" +
 	"\bmetadata\x18\x06 \x03(\v2-.cairn.v1.CreateSnapshotRequest.MetadataEntryR\bmetadata\x12&\n" +
 	"\fdisplay_name\x18\a \x01(\tH\x00R\vdisplayName\x88\x01\x01\x12R\n" +
-	"\vannotations\x18\b \x03(\v20.cairn.v1.CreateSnapshotRequest.AnnotationsEntryR\vannotations\x1a;\n" +
+	"\vannotations\x18\b \x03(\v20.cairn.v1.CreateSnapshotRequest.AnnotationsEntryR\vannotations\x12!\n" +
+	"\flock_seconds\x18\t \x01(\x03R\vlockSeconds\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
@@ -2188,7 +2538,7 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
 	"\x06object\x18\x02 \x01(\tR\x06object\x12\x14\n" +
 	"\x05event\x18\x03 \x01(\x04R\x05event\x12\"\n" +
-	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xc7\x01\n" +
+	"\x04task\x18\x04 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\xea\x01\n" +
 	"\bSchedule\x12\x16\n" +
 	"\x06target\x18\x01 \x01(\tR\x06target\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -2197,13 +2547,15 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x04type\x18\x05 \x01(\tR\x04type\x12\x17\n" +
 	"\alast_at\x18\x06 \x01(\tR\x06lastAt\x12\x17\n" +
 	"\anext_at\x18\a \x01(\tR\x06nextAt\x12\x1b\n" +
-	"\ttarget_id\x18\b \x01(\tR\btargetId\"\x9e\x01\n" +
+	"\ttarget_id\x18\b \x01(\tR\btargetId\x12!\n" +
+	"\flock_seconds\x18\t \x01(\x03R\vlockSeconds\"\xc1\x01\n" +
 	"\x12SetScheduleRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06target\x18\x02 \x01(\tR\x06target\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x12\n" +
 	"\x04when\x18\x04 \x01(\tR\x04when\x12\x12\n" +
-	"\x04keep\x18\x05 \x01(\tR\x04keep\"E\n" +
+	"\x04keep\x18\x05 \x01(\tR\x04keep\x12!\n" +
+	"\flock_seconds\x18\x06 \x01(\x03R\vlockSeconds\"E\n" +
 	"\x13SetScheduleResponse\x12.\n" +
 	"\bschedule\x18\x01 \x01(\v2\x12.cairn.v1.ScheduleR\bschedule\"\xa6\x01\n" +
 	"\x14ListSchedulesRequest\x12\x14\n" +
@@ -2231,7 +2583,23 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\r_display_nameB\x0e\n" +
 	"\f_description\"H\n" +
 	"\x16UpdateSnapshotResponse\x12.\n" +
-	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\"\x8c\x01\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\"\xb4\x01\n" +
+	"\x13LockSnapshotRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1a\n" +
+	"\bsnapshot\x18\x02 \x01(\tR\bsnapshot\x12\x14\n" +
+	"\x05share\x18\x03 \x01(\tR\x05share\x12\x18\n" +
+	"\aproject\x18\x04 \x01(\tR\aproject\x12!\n" +
+	"\flock_seconds\x18\x05 \x01(\x03R\vlockSeconds\"F\n" +
+	"\x14LockSnapshotResponse\x12.\n" +
+	"\bsnapshot\x18\x01 \x01(\v2\x12.cairn.v1.SnapshotR\bsnapshot\"7\n" +
+	"\x11GetMaxLockRequest\x12\"\n" +
+	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\">\n" +
+	"\x12GetMaxLockResponse\x12(\n" +
+	"\x10max_lock_seconds\x18\x01 \x01(\x03R\x0emaxLockSeconds\"m\n" +
+	"\x11SetMaxLockRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12(\n" +
+	"\x10max_lock_seconds\x18\x02 \x01(\x03R\x0emaxLockSeconds\"\x14\n" +
+	"\x12SetMaxLockResponse\"\x8c\x01\n" +
 	"\fSnapshotFile\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x12\n" +
@@ -2258,7 +2626,7 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x04path\x18\x04 \x01(\fR\x04path\"Z\n" +
 	"\x18ReadSnapshotFileResponse\x12*\n" +
 	"\x04file\x18\x01 \x01(\v2\x16.cairn.v1.SnapshotFileR\x04file\x12\x12\n" +
-	"\x04data\x18\x02 \x01(\fR\x04data2\xb7\a\n" +
+	"\x04data\x18\x02 \x01(\fR\x04data2\x98\t\n" +
 	"\x0fSnapshotService\x12S\n" +
 	"\x0eCreateSnapshot\x12\x1f.cairn.v1.CreateSnapshotRequest\x1a .cairn.v1.CreateSnapshotResponse\x12J\n" +
 	"\vGetSnapshot\x12\x1c.cairn.v1.GetSnapshotRequest\x1a\x1d.cairn.v1.GetSnapshotResponse\x12P\n" +
@@ -2268,7 +2636,12 @@ const file_cairn_v1_snapshot_proto_rawDesc = "" +
 	"\x10UnmanageSnapshot\x12!.cairn.v1.UnmanageSnapshotRequest\x1a\".cairn.v1.UnmanageSnapshotResponse\x12J\n" +
 	"\vSetSchedule\x12\x1c.cairn.v1.SetScheduleRequest\x1a\x1d.cairn.v1.SetScheduleResponse\x12P\n" +
 	"\rListSchedules\x12\x1e.cairn.v1.ListSchedulesRequest\x1a\x1f.cairn.v1.ListSchedulesResponse\x12S\n" +
-	"\x0eUpdateSnapshot\x12\x1f.cairn.v1.UpdateSnapshotRequest\x1a .cairn.v1.UpdateSnapshotResponse\x12\\\n" +
+	"\x0eUpdateSnapshot\x12\x1f.cairn.v1.UpdateSnapshotRequest\x1a .cairn.v1.UpdateSnapshotResponse\x12M\n" +
+	"\fLockSnapshot\x12\x1d.cairn.v1.LockSnapshotRequest\x1a\x1e.cairn.v1.LockSnapshotResponse\x12G\n" +
+	"\n" +
+	"GetMaxLock\x12\x1b.cairn.v1.GetMaxLockRequest\x1a\x1c.cairn.v1.GetMaxLockResponse\x12G\n" +
+	"\n" +
+	"SetMaxLock\x12\x1b.cairn.v1.SetMaxLockRequest\x1a\x1c.cairn.v1.SetMaxLockResponse\x12\\\n" +
 	"\x11ListSnapshotFiles\x12\".cairn.v1.ListSnapshotFilesRequest\x1a#.cairn.v1.ListSnapshotFilesResponse\x12[\n" +
 	"\x10ReadSnapshotFile\x12!.cairn.v1.ReadSnapshotFileRequest\x1a\".cairn.v1.ReadSnapshotFileResponse0\x01B8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
 
@@ -2284,7 +2657,7 @@ func file_cairn_v1_snapshot_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_snapshot_proto_rawDescData
 }
 
-var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
+var file_cairn_v1_snapshot_proto_msgTypes = make([]protoimpl.MessageInfo, 38)
 var file_cairn_v1_snapshot_proto_goTypes = []any{
 	(*Snapshot)(nil),                  // 0: cairn.v1.Snapshot
 	(*CreateSnapshotRequest)(nil),     // 1: cairn.v1.CreateSnapshotRequest
@@ -2306,85 +2679,101 @@ var file_cairn_v1_snapshot_proto_goTypes = []any{
 	(*ListSchedulesResponse)(nil),     // 17: cairn.v1.ListSchedulesResponse
 	(*UpdateSnapshotRequest)(nil),     // 18: cairn.v1.UpdateSnapshotRequest
 	(*UpdateSnapshotResponse)(nil),    // 19: cairn.v1.UpdateSnapshotResponse
-	(*SnapshotFile)(nil),              // 20: cairn.v1.SnapshotFile
-	(*ListSnapshotFilesRequest)(nil),  // 21: cairn.v1.ListSnapshotFilesRequest
-	(*ListSnapshotFilesResponse)(nil), // 22: cairn.v1.ListSnapshotFilesResponse
-	(*ReadSnapshotFileRequest)(nil),   // 23: cairn.v1.ReadSnapshotFileRequest
-	(*ReadSnapshotFileResponse)(nil),  // 24: cairn.v1.ReadSnapshotFileResponse
-	nil,                               // 25: cairn.v1.Snapshot.MetadataEntry
-	nil,                               // 26: cairn.v1.Snapshot.AnnotationsEntry
-	nil,                               // 27: cairn.v1.CreateSnapshotRequest.MetadataEntry
-	nil,                               // 28: cairn.v1.CreateSnapshotRequest.AnnotationsEntry
-	nil,                               // 29: cairn.v1.ManageSnapshotRequest.MetadataEntry
-	nil,                               // 30: cairn.v1.ManageSnapshotRequest.AnnotationsEntry
-	nil,                               // 31: cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
-	(*Fault)(nil),                     // 32: cairn.v1.Fault
-	(*ExportLocation)(nil),            // 33: cairn.v1.ExportLocation
-	(*Usage)(nil),                     // 34: cairn.v1.Usage
-	(*Mutation)(nil),                  // 35: cairn.v1.Mutation
-	(*Task)(nil),                      // 36: cairn.v1.Task
-	(*Read)(nil),                      // 37: cairn.v1.Read
+	(*LockSnapshotRequest)(nil),       // 20: cairn.v1.LockSnapshotRequest
+	(*LockSnapshotResponse)(nil),      // 21: cairn.v1.LockSnapshotResponse
+	(*GetMaxLockRequest)(nil),         // 22: cairn.v1.GetMaxLockRequest
+	(*GetMaxLockResponse)(nil),        // 23: cairn.v1.GetMaxLockResponse
+	(*SetMaxLockRequest)(nil),         // 24: cairn.v1.SetMaxLockRequest
+	(*SetMaxLockResponse)(nil),        // 25: cairn.v1.SetMaxLockResponse
+	(*SnapshotFile)(nil),              // 26: cairn.v1.SnapshotFile
+	(*ListSnapshotFilesRequest)(nil),  // 27: cairn.v1.ListSnapshotFilesRequest
+	(*ListSnapshotFilesResponse)(nil), // 28: cairn.v1.ListSnapshotFilesResponse
+	(*ReadSnapshotFileRequest)(nil),   // 29: cairn.v1.ReadSnapshotFileRequest
+	(*ReadSnapshotFileResponse)(nil),  // 30: cairn.v1.ReadSnapshotFileResponse
+	nil,                               // 31: cairn.v1.Snapshot.MetadataEntry
+	nil,                               // 32: cairn.v1.Snapshot.AnnotationsEntry
+	nil,                               // 33: cairn.v1.CreateSnapshotRequest.MetadataEntry
+	nil,                               // 34: cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	nil,                               // 35: cairn.v1.ManageSnapshotRequest.MetadataEntry
+	nil,                               // 36: cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	nil,                               // 37: cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	(*Fault)(nil),                     // 38: cairn.v1.Fault
+	(*ExportLocation)(nil),            // 39: cairn.v1.ExportLocation
+	(*Usage)(nil),                     // 40: cairn.v1.Usage
+	(*Mutation)(nil),                  // 41: cairn.v1.Mutation
+	(*Task)(nil),                      // 42: cairn.v1.Task
+	(*Read)(nil),                      // 43: cairn.v1.Read
 }
 var file_cairn_v1_snapshot_proto_depIdxs = []int32{
-	32, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
-	25, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
-	33, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
-	34, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
-	26, // 4: cairn.v1.Snapshot.annotations:type_name -> cairn.v1.Snapshot.AnnotationsEntry
-	35, // 5: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	27, // 6: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
-	28, // 7: cairn.v1.CreateSnapshotRequest.annotations:type_name -> cairn.v1.CreateSnapshotRequest.AnnotationsEntry
+	38, // 0: cairn.v1.Snapshot.fault:type_name -> cairn.v1.Fault
+	31, // 1: cairn.v1.Snapshot.metadata:type_name -> cairn.v1.Snapshot.MetadataEntry
+	39, // 2: cairn.v1.Snapshot.locations:type_name -> cairn.v1.ExportLocation
+	40, // 3: cairn.v1.Snapshot.usage:type_name -> cairn.v1.Usage
+	32, // 4: cairn.v1.Snapshot.annotations:type_name -> cairn.v1.Snapshot.AnnotationsEntry
+	41, // 5: cairn.v1.CreateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	33, // 6: cairn.v1.CreateSnapshotRequest.metadata:type_name -> cairn.v1.CreateSnapshotRequest.MetadataEntry
+	34, // 7: cairn.v1.CreateSnapshotRequest.annotations:type_name -> cairn.v1.CreateSnapshotRequest.AnnotationsEntry
 	0,  // 8: cairn.v1.CreateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	36, // 9: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
-	37, // 10: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
+	42, // 9: cairn.v1.CreateSnapshotResponse.task:type_name -> cairn.v1.Task
+	43, // 10: cairn.v1.GetSnapshotRequest.read:type_name -> cairn.v1.Read
 	0,  // 11: cairn.v1.GetSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	37, // 12: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
+	43, // 12: cairn.v1.ListSnapshotsRequest.read:type_name -> cairn.v1.Read
 	0,  // 13: cairn.v1.ListSnapshotsResponse.snapshots:type_name -> cairn.v1.Snapshot
-	35, // 14: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 15: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
-	35, // 16: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	29, // 17: cairn.v1.ManageSnapshotRequest.metadata:type_name -> cairn.v1.ManageSnapshotRequest.MetadataEntry
-	30, // 18: cairn.v1.ManageSnapshotRequest.annotations:type_name -> cairn.v1.ManageSnapshotRequest.AnnotationsEntry
+	41, // 14: cairn.v1.DeleteSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 15: cairn.v1.DeleteSnapshotResponse.task:type_name -> cairn.v1.Task
+	41, // 16: cairn.v1.ManageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	35, // 17: cairn.v1.ManageSnapshotRequest.metadata:type_name -> cairn.v1.ManageSnapshotRequest.MetadataEntry
+	36, // 18: cairn.v1.ManageSnapshotRequest.annotations:type_name -> cairn.v1.ManageSnapshotRequest.AnnotationsEntry
 	0,  // 19: cairn.v1.ManageSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	36, // 20: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
-	35, // 21: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 22: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
-	35, // 23: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 20: cairn.v1.ManageSnapshotResponse.task:type_name -> cairn.v1.Task
+	41, // 21: cairn.v1.UnmanageSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	42, // 22: cairn.v1.UnmanageSnapshotResponse.task:type_name -> cairn.v1.Task
+	41, // 23: cairn.v1.SetScheduleRequest.mutation:type_name -> cairn.v1.Mutation
 	13, // 24: cairn.v1.SetScheduleResponse.schedule:type_name -> cairn.v1.Schedule
-	37, // 25: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
+	43, // 25: cairn.v1.ListSchedulesRequest.read:type_name -> cairn.v1.Read
 	13, // 26: cairn.v1.ListSchedulesResponse.schedules:type_name -> cairn.v1.Schedule
-	35, // 27: cairn.v1.UpdateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
-	31, // 28: cairn.v1.UpdateSnapshotRequest.set_metadata:type_name -> cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
+	41, // 27: cairn.v1.UpdateSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	37, // 28: cairn.v1.UpdateSnapshotRequest.set_metadata:type_name -> cairn.v1.UpdateSnapshotRequest.SetMetadataEntry
 	0,  // 29: cairn.v1.UpdateSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
-	20, // 30: cairn.v1.ListSnapshotFilesResponse.files:type_name -> cairn.v1.SnapshotFile
-	20, // 31: cairn.v1.ReadSnapshotFileResponse.file:type_name -> cairn.v1.SnapshotFile
-	1,  // 32: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
-	3,  // 33: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
-	5,  // 34: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
-	7,  // 35: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
-	9,  // 36: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
-	11, // 37: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
-	14, // 38: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
-	16, // 39: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
-	18, // 40: cairn.v1.SnapshotService.UpdateSnapshot:input_type -> cairn.v1.UpdateSnapshotRequest
-	21, // 41: cairn.v1.SnapshotService.ListSnapshotFiles:input_type -> cairn.v1.ListSnapshotFilesRequest
-	23, // 42: cairn.v1.SnapshotService.ReadSnapshotFile:input_type -> cairn.v1.ReadSnapshotFileRequest
-	2,  // 43: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
-	4,  // 44: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
-	6,  // 45: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
-	8,  // 46: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
-	10, // 47: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
-	12, // 48: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
-	15, // 49: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
-	17, // 50: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
-	19, // 51: cairn.v1.SnapshotService.UpdateSnapshot:output_type -> cairn.v1.UpdateSnapshotResponse
-	22, // 52: cairn.v1.SnapshotService.ListSnapshotFiles:output_type -> cairn.v1.ListSnapshotFilesResponse
-	24, // 53: cairn.v1.SnapshotService.ReadSnapshotFile:output_type -> cairn.v1.ReadSnapshotFileResponse
-	43, // [43:54] is the sub-list for method output_type
-	32, // [32:43] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	41, // 30: cairn.v1.LockSnapshotRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 31: cairn.v1.LockSnapshotResponse.snapshot:type_name -> cairn.v1.Snapshot
+	43, // 32: cairn.v1.GetMaxLockRequest.read:type_name -> cairn.v1.Read
+	41, // 33: cairn.v1.SetMaxLockRequest.mutation:type_name -> cairn.v1.Mutation
+	26, // 34: cairn.v1.ListSnapshotFilesResponse.files:type_name -> cairn.v1.SnapshotFile
+	26, // 35: cairn.v1.ReadSnapshotFileResponse.file:type_name -> cairn.v1.SnapshotFile
+	1,  // 36: cairn.v1.SnapshotService.CreateSnapshot:input_type -> cairn.v1.CreateSnapshotRequest
+	3,  // 37: cairn.v1.SnapshotService.GetSnapshot:input_type -> cairn.v1.GetSnapshotRequest
+	5,  // 38: cairn.v1.SnapshotService.ListSnapshots:input_type -> cairn.v1.ListSnapshotsRequest
+	7,  // 39: cairn.v1.SnapshotService.DeleteSnapshot:input_type -> cairn.v1.DeleteSnapshotRequest
+	9,  // 40: cairn.v1.SnapshotService.ManageSnapshot:input_type -> cairn.v1.ManageSnapshotRequest
+	11, // 41: cairn.v1.SnapshotService.UnmanageSnapshot:input_type -> cairn.v1.UnmanageSnapshotRequest
+	14, // 42: cairn.v1.SnapshotService.SetSchedule:input_type -> cairn.v1.SetScheduleRequest
+	16, // 43: cairn.v1.SnapshotService.ListSchedules:input_type -> cairn.v1.ListSchedulesRequest
+	18, // 44: cairn.v1.SnapshotService.UpdateSnapshot:input_type -> cairn.v1.UpdateSnapshotRequest
+	20, // 45: cairn.v1.SnapshotService.LockSnapshot:input_type -> cairn.v1.LockSnapshotRequest
+	22, // 46: cairn.v1.SnapshotService.GetMaxLock:input_type -> cairn.v1.GetMaxLockRequest
+	24, // 47: cairn.v1.SnapshotService.SetMaxLock:input_type -> cairn.v1.SetMaxLockRequest
+	27, // 48: cairn.v1.SnapshotService.ListSnapshotFiles:input_type -> cairn.v1.ListSnapshotFilesRequest
+	29, // 49: cairn.v1.SnapshotService.ReadSnapshotFile:input_type -> cairn.v1.ReadSnapshotFileRequest
+	2,  // 50: cairn.v1.SnapshotService.CreateSnapshot:output_type -> cairn.v1.CreateSnapshotResponse
+	4,  // 51: cairn.v1.SnapshotService.GetSnapshot:output_type -> cairn.v1.GetSnapshotResponse
+	6,  // 52: cairn.v1.SnapshotService.ListSnapshots:output_type -> cairn.v1.ListSnapshotsResponse
+	8,  // 53: cairn.v1.SnapshotService.DeleteSnapshot:output_type -> cairn.v1.DeleteSnapshotResponse
+	10, // 54: cairn.v1.SnapshotService.ManageSnapshot:output_type -> cairn.v1.ManageSnapshotResponse
+	12, // 55: cairn.v1.SnapshotService.UnmanageSnapshot:output_type -> cairn.v1.UnmanageSnapshotResponse
+	15, // 56: cairn.v1.SnapshotService.SetSchedule:output_type -> cairn.v1.SetScheduleResponse
+	17, // 57: cairn.v1.SnapshotService.ListSchedules:output_type -> cairn.v1.ListSchedulesResponse
+	19, // 58: cairn.v1.SnapshotService.UpdateSnapshot:output_type -> cairn.v1.UpdateSnapshotResponse
+	21, // 59: cairn.v1.SnapshotService.LockSnapshot:output_type -> cairn.v1.LockSnapshotResponse
+	23, // 60: cairn.v1.SnapshotService.GetMaxLock:output_type -> cairn.v1.GetMaxLockResponse
+	25, // 61: cairn.v1.SnapshotService.SetMaxLock:output_type -> cairn.v1.SetMaxLockResponse
+	28, // 62: cairn.v1.SnapshotService.ListSnapshotFiles:output_type -> cairn.v1.ListSnapshotFilesResponse
+	30, // 63: cairn.v1.SnapshotService.ReadSnapshotFile:output_type -> cairn.v1.ReadSnapshotFileResponse
+	50, // [50:64] is the sub-list for method output_type
+	36, // [36:50] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_snapshot_proto_init() }
@@ -2403,7 +2792,7 @@ func file_cairn_v1_snapshot_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_snapshot_proto_rawDesc), len(file_cairn_v1_snapshot_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   32,
+			NumMessages:   38,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

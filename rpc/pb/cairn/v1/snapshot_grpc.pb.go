@@ -28,6 +28,9 @@ const (
 	SnapshotService_SetSchedule_FullMethodName       = "/cairn.v1.SnapshotService/SetSchedule"
 	SnapshotService_ListSchedules_FullMethodName     = "/cairn.v1.SnapshotService/ListSchedules"
 	SnapshotService_UpdateSnapshot_FullMethodName    = "/cairn.v1.SnapshotService/UpdateSnapshot"
+	SnapshotService_LockSnapshot_FullMethodName      = "/cairn.v1.SnapshotService/LockSnapshot"
+	SnapshotService_GetMaxLock_FullMethodName        = "/cairn.v1.SnapshotService/GetMaxLock"
+	SnapshotService_SetMaxLock_FullMethodName        = "/cairn.v1.SnapshotService/SetMaxLock"
 	SnapshotService_ListSnapshotFiles_FullMethodName = "/cairn.v1.SnapshotService/ListSnapshotFiles"
 	SnapshotService_ReadSnapshotFile_FullMethodName  = "/cairn.v1.SnapshotService/ReadSnapshotFile"
 )
@@ -59,6 +62,13 @@ type SnapshotServiceClient interface {
 	ListSchedules(ctx context.Context, in *ListSchedulesRequest, opts ...grpc.CallOption) (*ListSchedulesResponse, error)
 	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
 	UpdateSnapshot(ctx context.Context, in *UpdateSnapshotRequest, opts ...grpc.CallOption) (*UpdateSnapshotResponse, error)
+	// LockSnapshot keeps every user from deleting a snapshot for a time. A lock can be extended, but
+	// neither shortened nor removed.
+	LockSnapshot(ctx context.Context, in *LockSnapshotRequest, opts ...grpc.CallOption) (*LockSnapshotResponse, error)
+	// GetMaxLock returns the total time for which one snapshot can be locked.
+	GetMaxLock(ctx context.Context, in *GetMaxLockRequest, opts ...grpc.CallOption) (*GetMaxLockResponse, error)
+	// SetMaxLock sets that time. Existing locks do not change. It fails if a schedule has a longer lock.
+	SetMaxLock(ctx context.Context, in *SetMaxLockRequest, opts ...grpc.CallOption) (*SetMaxLockResponse, error)
 	// ListSnapshotFiles returns the entries of one directory in a snapshot of a file share.
 	ListSnapshotFiles(ctx context.Context, in *ListSnapshotFilesRequest, opts ...grpc.CallOption) (*ListSnapshotFilesResponse, error)
 	// ReadSnapshotFile streams a regular file from a snapshot of a file share. The file is complete
@@ -164,6 +174,36 @@ func (c *snapshotServiceClient) UpdateSnapshot(ctx context.Context, in *UpdateSn
 	return out, nil
 }
 
+func (c *snapshotServiceClient) LockSnapshot(ctx context.Context, in *LockSnapshotRequest, opts ...grpc.CallOption) (*LockSnapshotResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(LockSnapshotResponse)
+	err := c.cc.Invoke(ctx, SnapshotService_LockSnapshot_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *snapshotServiceClient) GetMaxLock(ctx context.Context, in *GetMaxLockRequest, opts ...grpc.CallOption) (*GetMaxLockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetMaxLockResponse)
+	err := c.cc.Invoke(ctx, SnapshotService_GetMaxLock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *snapshotServiceClient) SetMaxLock(ctx context.Context, in *SetMaxLockRequest, opts ...grpc.CallOption) (*SetMaxLockResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetMaxLockResponse)
+	err := c.cc.Invoke(ctx, SnapshotService_SetMaxLock_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 func (c *snapshotServiceClient) ListSnapshotFiles(ctx context.Context, in *ListSnapshotFilesRequest, opts ...grpc.CallOption) (*ListSnapshotFilesResponse, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(ListSnapshotFilesResponse)
@@ -220,6 +260,13 @@ type SnapshotServiceServer interface {
 	ListSchedules(context.Context, *ListSchedulesRequest) (*ListSchedulesResponse, error)
 	// UpdateSnapshot changes the display name, description and metadata of a snapshot.
 	UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error)
+	// LockSnapshot keeps every user from deleting a snapshot for a time. A lock can be extended, but
+	// neither shortened nor removed.
+	LockSnapshot(context.Context, *LockSnapshotRequest) (*LockSnapshotResponse, error)
+	// GetMaxLock returns the total time for which one snapshot can be locked.
+	GetMaxLock(context.Context, *GetMaxLockRequest) (*GetMaxLockResponse, error)
+	// SetMaxLock sets that time. Existing locks do not change. It fails if a schedule has a longer lock.
+	SetMaxLock(context.Context, *SetMaxLockRequest) (*SetMaxLockResponse, error)
 	// ListSnapshotFiles returns the entries of one directory in a snapshot of a file share.
 	ListSnapshotFiles(context.Context, *ListSnapshotFilesRequest) (*ListSnapshotFilesResponse, error)
 	// ReadSnapshotFile streams a regular file from a snapshot of a file share. The file is complete
@@ -261,6 +308,15 @@ func (UnimplementedSnapshotServiceServer) ListSchedules(context.Context, *ListSc
 }
 func (UnimplementedSnapshotServiceServer) UpdateSnapshot(context.Context, *UpdateSnapshotRequest) (*UpdateSnapshotResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method UpdateSnapshot not implemented")
+}
+func (UnimplementedSnapshotServiceServer) LockSnapshot(context.Context, *LockSnapshotRequest) (*LockSnapshotResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method LockSnapshot not implemented")
+}
+func (UnimplementedSnapshotServiceServer) GetMaxLock(context.Context, *GetMaxLockRequest) (*GetMaxLockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetMaxLock not implemented")
+}
+func (UnimplementedSnapshotServiceServer) SetMaxLock(context.Context, *SetMaxLockRequest) (*SetMaxLockResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetMaxLock not implemented")
 }
 func (UnimplementedSnapshotServiceServer) ListSnapshotFiles(context.Context, *ListSnapshotFilesRequest) (*ListSnapshotFilesResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListSnapshotFiles not implemented")
@@ -451,6 +507,60 @@ func _SnapshotService_UpdateSnapshot_Handler(srv interface{}, ctx context.Contex
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SnapshotService_LockSnapshot_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(LockSnapshotRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotServiceServer).LockSnapshot(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SnapshotService_LockSnapshot_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotServiceServer).LockSnapshot(ctx, req.(*LockSnapshotRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SnapshotService_GetMaxLock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetMaxLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotServiceServer).GetMaxLock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SnapshotService_GetMaxLock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotServiceServer).GetMaxLock(ctx, req.(*GetMaxLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _SnapshotService_SetMaxLock_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetMaxLockRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SnapshotServiceServer).SetMaxLock(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SnapshotService_SetMaxLock_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SnapshotServiceServer).SetMaxLock(ctx, req.(*SetMaxLockRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _SnapshotService_ListSnapshotFiles_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(ListSnapshotFilesRequest)
 	if err := dec(in); err != nil {
@@ -522,6 +632,18 @@ var SnapshotService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "UpdateSnapshot",
 			Handler:    _SnapshotService_UpdateSnapshot_Handler,
+		},
+		{
+			MethodName: "LockSnapshot",
+			Handler:    _SnapshotService_LockSnapshot_Handler,
+		},
+		{
+			MethodName: "GetMaxLock",
+			Handler:    _SnapshotService_GetMaxLock_Handler,
+		},
+		{
+			MethodName: "SetMaxLock",
+			Handler:    _SnapshotService_SetMaxLock_Handler,
 		},
 		{
 			MethodName: "ListSnapshotFiles",
