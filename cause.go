@@ -92,6 +92,9 @@ const (
 	CauseLocked Cause = "SNAPSHOT_LOCKED"
 	// The request would give up the last working copy of a locked snapshot. Reason: PRECONDITION.
 	CauseLastLockedCopy Cause = "LAST_LOCKED_COPY"
+	// A snapshot is locked, so only [root on a node](operations/locks.md#what-needs-root) may call
+	// the method. Reason: PRECONDITION.
+	CauseNeedsNodeRoot Cause = "NEEDS_NODE_ROOT"
 	// The locks of a snapshot would exceed the cluster's maximum. Reason: PRECONDITION.
 	CauseLockTooLong Cause = "LOCK_TOO_LONG"
 	// The replica has data that no other replica has. Reason: IN_USE.
@@ -167,6 +170,7 @@ func Causes() map[Cause][]string {
 		CauseDropsEncryption:   nil,
 		CauseLocked:            {"until"},
 		CauseLastLockedCopy:    {"until"},
+		CauseNeedsNodeRoot:     nil,
 		CauseLockTooLong:       nil,
 		CauseDiverged:          {"resource", "project"},
 		CauseMayHaveDiverged:   {"node"},

@@ -92,6 +92,9 @@ func commandCases() []commandCase {
 		{role: administrator, line: "snapshot unmanage docs first --dry-run", code: exitPrecondition},
 		{role: administrator, line: "snapshot manage docs none", code: exitPrecondition},
 		{role: projectMember, line: "snapshot prune docs --keep 1 --yes"},
+		{role: projectMember, line: "snapshot lock docs second --for 1h --dry-run"},
+		{role: projectReader, line: "snapshot max-lock"},
+		{role: administrator, line: "snapshot max-lock 30d"},
 		{role: projectMember, line: "snapshot delete docs second"},
 
 		{role: projectReader, line: "task list"},
@@ -159,6 +162,7 @@ func commandCases() []commandCase {
 		{role: projectReader, line: "group snapshot list shop"},
 		{role: projectReader, line: "group snapshot show shop first"},
 		{role: projectMember, line: "group snapshot revert shop first --yes"},
+		{role: projectMember, line: "group snapshot lock shop first --for 1h --dry-run"},
 		{role: projectMember, line: "group snapshot delete shop first"},
 
 		{role: administrator, line: "segment-range create lan lan:flat --for-project $PROJECT"},

@@ -332,6 +332,12 @@ func needsCertificate(method string) bool {
 	return false
 }
 
+// revealsClusterKeys reports whether the method's result gives access to the cluster's keys, with
+// which the caller could act as a node and break locks.
+func revealsClusterKeys(method string) bool {
+	return method == pb.NodeService_CreateNodeToken_FullMethodName || method == pb.ClusterService_PlanStateBackups_FullMethodName
+}
+
 // needsLogin reports whether the method requires a certificate or a password login. With such a
 // method, an API token could create access that remains after the token has ended.
 func needsLogin(method string) bool {

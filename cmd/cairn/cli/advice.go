@@ -45,6 +45,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseNeedsOutage:       "see: `cairn share set {resource} --type {type} --dry-run --project {project}`",
 	cairn.CauseNeedsConversion:   "see: `cairn share set {resource} --type local-share --dry-run --project {project}`",
 	cairn.CauseNeedsCopy:         "see: `cairn share extend {resource} {size}B --copy --dry-run --project {project}`",
+	cairn.CauseNeedsNodeRoot:     "run the command as root on a node",
 	cairn.CauseLockTooLong:       "see: `cairn snapshot max-lock --help`",
 	cairn.CauseCopyDeletes:       "add --snapshots",
 	cairn.CauseDropsEncryption:   "choose an encrypted type, or add --allow-unencrypted",

@@ -16,6 +16,7 @@ const revokedCredentialsWarning = "users, passwords, tokens, certificates and ac
 
 func (a *App) newClusterBackupScheduleCmd() *cobra.Command {
 	in := &pb.PlanStateBackupsRequest{}
+	var nodeConfig string
 	cmd := a.newCommand(commandSpec{
 		use: "backup-schedule", args: []arg{{name: "WHEN"}}, short: "Save the cluster's state in a repository, now and on a schedule",
 		features: withOutput | withDryRun | withWait,
@@ -23,14 +24,20 @@ func (a *App) newClusterBackupScheduleCmd() *cobra.Command {
 machines. WHEN is an interval such as 1h, a crontab expression, or never.
 
 The state contains the cluster's keys, so it is encrypted with a passphrase of its own, which the command prints each
-time. Keep it outside the cluster. Anyone who has it and can read the repository can impersonate every user and node.`,
+time. Keep it outside the cluster. Anyone who has it and can read the repository can impersonate every user and node.
+
+` + nodeRootHelp,
 		example: "cairn cluster backup-schedule 1h --to offsite",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Mutation, in.When = r.newMutationOptions(), args[0]
 			if in.GetWhen() != cairn.Never && in.GetRepository() == "" {
 				return usagef("cluster backup-schedule: --to is missing; name a repository from: cairn repository list")
 			}
-			resp, err := r.PlanStateBackups(ctx, in)
+			var resp *pb.PlanStateBackupsResponse
+			err := r.callAsNodeRootIfNeeded(ctx, nodeConfig, func(r *runner) (err error) {
+				resp, err = r.PlanStateBackups(ctx, in)
+				return err
+			})
 			if err != nil {
 				return err
 			}
@@ -50,6 +57,7 @@ time. Keep it outside the cluster. Anyone who has it and can read the repository
 	})
 	cmd.Flags().StringVar(&in.Repository, "to", "", "the `REPOSITORY`")
 	cmd.Flags().StringVar(&in.Keep, "keep", "", "the backups to retain, as `RULES` (default: those of 24x1h,14x1d,8x1w that fit WHEN)")
+	addNodeConfigFlag(cmd, &nodeConfig)
 	mustRegisterCompletion(cmd, "to", a.completeFlag(completeSettings(cairn.KindRepository)))
 	return cmd
 }

@@ -29,18 +29,22 @@ func (a *App) newNodeTokenCmd() *cobra.Command {
 func (a *App) newNodeTokenCreateCmd() *cobra.Command {
 	in := &pb.CreateNodeTokenRequest{}
 	var ttl time.Duration
+	var nodeConfig string
 	cmd := a.newCommand(commandSpec{
 		use: "create", short: "Create a token that lets one machine join",
 		long: `Create a token that lets one machine join the cluster, once. The token also tells the machine which cluster
-to trust. It is a secret and is shown only once, as the only output on stdout.`,
+to trust. It is a secret and is shown only once, as the only output on stdout.
+
+` + nodeRootHelp,
 		example:  "cairn node token create\ncairn node token create --name n2 --ttl 30m",
 		features: withOutput | withDryRun,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			return createJoinToken(ctx, r, in, ttl)
+			return r.callAsNodeRootIfNeeded(ctx, nodeConfig, func(r *runner) error { return createJoinToken(ctx, r, in, ttl) })
 		},
 	})
 	cmd.Flags().StringVar(&in.Name, "name", "", "`NAME` of the new node (default: the machine chooses it)")
 	cmd.Flags().Var(newDurationValue(&ttl, time.Hour), "ttl", "how long the token is valid, at most 24h")
+	addNodeConfigFlag(cmd, &nodeConfig)
 	cmd.Flags().BoolVar(&in.Rejoin, "rejoin", false, "rejoin as the existing node NAME, which has lost its data directory but not its pools")
 	return cmd
 }
