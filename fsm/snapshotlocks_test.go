@@ -78,18 +78,26 @@ func ledgerSums(l ledger) (sums []charge) {
 	return sums
 }
 
+const unlockedClone = "e2"
+
 // createLockedSnapshots gives each share an unlocked snapshot to revert to, and a newer locked one.
 func (h *history) createLockedSnapshots() {
 	single := newCreateShareCommand("s2", 1<<30)
 	single.Replicas[0].Pool = cairn.PoolID(h.pickOne("n1/slow", "n2/fast", "n3/slow"))
 	mustApply(h, h.a, single)
 	reportReplicas(h, h.a, 2)
+	if h.withProbability(50) {
+		h.createEncryptedVolumeAndClone()
+	}
 	if h.withProbability(70) { // Members of a group cannot be deleted.
 		for s := range h.a.View().Members("g1") {
 			mustApply(h, h.a, &UpdateGroup{ID: "g1", Remove: []cairn.ShareID{s.ID}})
 		}
 	}
 	for s := range h.a.View().Shares("") {
+		if s.ID == unlockedClone {
+			continue
+		}
 		for _, lock := range []time.Duration{0, time.Hour} {
 			name := string(s.ID) + "-" + lock.String()
 			tryApply(h, h.a, Meta{At: int64(time.Hour)}, &CreateSnapshot{cairn.Snapshot{ID: cairn.SnapshotID(name), Share: s.ID, Name: name, LockedFor: lock}})
@@ -99,6 +107,29 @@ func (h *history) createLockedSnapshots() {
 	if !h.a.View().HasLocks() {
 		h.Fatal("no snapshot is locked")
 	}
+}
+
+// createEncryptedVolumeAndClone creates two volumes with one key. The clone gets no locks at
+// first, so that it can be deleted.
+func (h *history) createEncryptedVolumeAndClone() {
+	mustApply(h, h.a, &SetWrappingKey{Next: testWrappingKey})
+	specs := map[string]string{cairn.SpecEncrypted: "true", cairn.SpecMinCopies: "1"}
+	mustApply(h, h.a, &CreateType{cairn.ShareType{
+		Name: "secret", Format: cairn.FormatBlock, Replication: cairn.ReplicationSync, Snapshots: true, Clone: true, Revert: true, Specs: specs,
+	}})
+	create := func(name string, source cairn.SnapshotID) {
+		c := newCreateShareCommand(name, 1<<30)
+		c.Share.Type, c.Share.Format, c.Share.Protocol, c.Share.Source = "secret", cairn.FormatBlock, cairn.ProtocolNBD, source
+		c.Replicas[0].Pool, c.Key = "n1/fast", &cairn.VolumeKey{ID: "k", WrappedBy: testWrappingKey, Wrapped: []byte("k")}
+		mustApply(h, h.a, c)
+		reportReplicas(h, h.a, 1)
+		admitMirrors(h, h.a)
+		reportReplicas(h, h.a, 1)
+	}
+	create("e1", "")
+	mustApply(h, h.a, &CreateSnapshot{cairn.Snapshot{ID: "origin", Share: "e1", Name: "origin"}})
+	reportReplicas(h, h.a, 1)
+	create(unlockedClone, "origin")
 }
 
 func (h *history) randomLockCommand() Command {
@@ -218,6 +249,9 @@ func checkLockHolds(t rapid.TB, before, after *View, old *cairn.Snapshot, meta M
 	}
 	if share := after.Share(now.Share); share.Status != cairn.StatusAvailable || share.Project != old.Project || after.OfferedType(share.Type) == nil {
 		t.Fatalf("%T %+v has put the locked snapshot %s out of reach", c, c, old.ID)
+	}
+	if now.Key != old.Key || now.Key != "" && after.VolumeKey(now.Key) == nil {
+		t.Fatalf("%T %+v has dropped the key of the locked snapshot %s", c, c, old.ID)
 	}
 	end := old.LockedUntil
 	if c.opCode() == OpRecordClock {
