@@ -3,8 +3,10 @@ package server
 import (
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 
@@ -99,23 +101,25 @@ func TestFullPoolNamesItsLocks(t *testing.T) {
 		c.mustApply(&fsm.ReportFill{Pool: pool.ID, Percent: 95})
 	}
 	health, err := admin.Cluster().GetHealth(t.Context(), &pb.GetHealthRequest{Project: "*"})
-	if n := strings.Count(health.String(), "locks retain 1 snapshot and 1 deleted share or volume in it"); err != nil || n != 1 {
+	if n := strings.Count(fmt.Sprint(health.GetConditions()), "locks retain 1 snapshot and 1 deleted share or volume in it"); err != nil || n != 1 {
 		t.Errorf("%d pools name the lock, want 1: %v, %v", n, health, err)
 	}
 }
 
 func TestLocksNeedUpgradedCluster(t *testing.T) {
 	c := newTestClusterAtVersion(t, 1, fsm.SnapshotLocksVersion-1)
-	admin := c.adminClient()
-	c.createShare(admin, "docs", gib)
-	snapshots := admin.Snapshots()
-	for name, err := range map[string]error{
-		"maximum":  errorOf(snapshots.GetMaxLock(t.Context(), &pb.GetMaxLockRequest{})),
-		"snapshot": errorOf(snapshots.CreateSnapshot(t.Context(), &pb.CreateSnapshotRequest{Share: "docs", Name: "s", LockSeconds: lockSeconds})),
-		"schedule": errorOf(snapshots.SetSchedule(t.Context(), &pb.SetScheduleRequest{Target: "docs", When: "1h", Keep: "1", LockSeconds: lockSeconds})),
+	if _, err := c.adminClient().Snapshots().GetMaxLock(t.Context(), &pb.GetMaxLockRequest{}); !errors.Is(err, cairn.ErrUpgrade) {
+		t.Errorf("maximum: %v, want ErrUpgrade", err)
+	}
+	// A node proposes no command whose version another node lacks.
+	for _, command := range []fsm.Command{
+		&fsm.LockSnapshot{}, &fsm.SetMaxLock{},
+		&fsm.CreateSnapshot{Snapshot: cairn.Snapshot{LockedFor: time.Hour}},
+		&fsm.CreateGroupSnapshot{Snapshot: cairn.GroupSnapshot{LockedFor: time.Hour}},
+		&fsm.SetSchedule{Schedule: cairn.Schedule{Lock: time.Hour}},
 	} {
-		if !errors.Is(err, cairn.ErrUpgrade) {
-			t.Errorf("%s: %v, want ErrUpgrade", name, err)
+		if got := fsm.Version(command); got != fsm.SnapshotLocksVersion {
+			t.Errorf("%T needs version %d, want %d", command, got, fsm.SnapshotLocksVersion)
 		}
 	}
 }
