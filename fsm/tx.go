@@ -139,16 +139,27 @@ func (tx *Tx) runCommand(c Command) Result {
 		}
 		return result
 	}
-	hadUnplaced := tx.hasVersion(UnplacedVersion)
-	hadTenancy := tx.hasVersion(tenancyVersion)
-	hadVolumeUse := tx.hasVersion(VolumeUseVersion)
-	hadHealing := tx.hasVersion(HealingVersion)
 	result.Err = tx.withSavepoint(func() (err error) {
-		result.ID, err = tx.applyWithTask(c)
+		result.ID, err = tx.applyWithConsequences(c)
 		return err
 	})
 	if result.Err != nil {
 		return Result{Index: tx.index, Err: result.Err}
+	}
+	result.Each, result.Task = tx.each, tx.task
+	tx.recordRequest(c, result.ID)
+	return result
+}
+
+// applyWithConsequences applies the command, and then updates what follows from its changes.
+func (tx *Tx) applyWithConsequences(c Command) (string, error) {
+	hadUnplaced := tx.hasVersion(UnplacedVersion)
+	hadTenancy := tx.hasVersion(tenancyVersion)
+	hadVolumeUse := tx.hasVersion(VolumeUseVersion)
+	hadHealing := tx.hasVersion(HealingVersion)
+	id, err := tx.applyWithTask(c)
+	if err != nil {
+		return "", err
 	}
 	// This command may have raised the cluster to tenancyVersion, because the last older node was
 	// upgraded, removed or lost. If so, make the existing logins unique.
@@ -172,9 +183,7 @@ func (tx *Tx) runCommand(c Command) Result {
 	tx.endFinishedTasks()
 	tx.updateIncompleteVolumes()
 	tx.recountReplicas()
-	result.Each, result.Task = tx.each, tx.task
-	tx.recordRequest(c, result.ID)
-	return result
+	return id, nil
 }
 
 // withSavepoint runs change, and undoes its writes if it returns an error or breaks the lock of a
