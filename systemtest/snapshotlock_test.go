@@ -2,10 +2,16 @@ package systemtest
 
 import (
 	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -41,7 +47,8 @@ func TestLockedSnapshotSurvivesAdministrator(t *testing.T) {
 	c.runCLI("snapshot", "delete", safe.GetId()).expectFailure(t, exitPrecondition, "is locked until")
 	c.runCLI("share", "delete", "docs", "--snapshots", "--now", "--yes").expectFailure(t, exitPrecondition, "is locked until")
 	c.runCLI("node", "token", "create").expectFailure(t, exitPrecondition, "root on a node")
-	c.mustRun(nil, "share", "delete", "docs", "--snapshots", "--yes")
+	c.mustRunForOutput("apply", "-f", c.writeManifest("project: default\nshares: []\n"), "--prune", "--snapshots", "--yes")
+	c.runCLI("share", "show", "docs").expectFailure(t, exitNotFound)
 	c.runCLI("share", "delete", "docs", "--now", "--yes").expectFailure(t, exitPrecondition, "is locked until")
 
 	c.mustRun(nil, "share", "restore", "docs")
@@ -55,6 +62,45 @@ func TestLockedSnapshotSurvivesAdministrator(t *testing.T) {
 	if list := c.mustRunForOutput("schedule", "list", "docs"); !strings.Contains(list, "7d") {
 		t.Errorf("the applied schedule lacks the lock:\n%s", list)
 	}
+}
+
+// TestAdministratorCannotTakeKeysOfLockedSnapshot tries each command that concerns the keys, and then
+// reads the locked snapshot of an encrypted volume after a restart.
+func TestAdministratorCannotTakeKeysOfLockedSnapshot(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	server := c.Servers()[0]
+	c.createEncryptedType("secret", cairn.FormatBlock)
+	c.mustRun(nil, "volume", "create", "db", "--size", "8MiB", "--type", "secret")
+	image := c.plant("db", "good")
+	c.mustRun(nil, "snapshot", "create", "volume/db", "safe", "--lock", "7d")
+	c.plant("db", "encrypted by an attacker")
+
+	config, err := os.ReadFile(server.File)
+	c.mustSucceed(err)
+	c.mustSucceed(os.WriteFile(server.File, fmt.Appendf(nil, "unlock_command = 'echo %s'\n%s", rand.Text(), config), 0o600))
+	passphrase := filepath.Join(t.TempDir(), "passphrase")
+	c.mustSucceed(os.WriteFile(passphrase, []byte(rand.Text()), 0o600))
+	// After the first command, root must unlock the data directory for the node's certificate.
+	for _, args := range [][]string{
+		{"cluster", "lock", "--passphrase-file", passphrase},
+		{"cluster", "recovery-passphrase", "change", "--passphrase-file", passphrase},
+		{"node", "token", "create"},
+	} {
+		c.runCLI(args...).expectFailure(t, exitPrecondition, "root on a node")
+		c.mustRun(nil, append(args, "--node-config", server.File)...)
+	}
+
+	c.mustRun(nil, "volume", "create", "clone", "--from-snapshot", "db/safe")
+	c.mustRun(nil, "volume", "delete", "clone", "--now", "--yes")
+	c.mustRun(nil, "volume", "delete", "db", "--snapshots", "--yes")
+	c.mustRun(nil, "cluster", "key", "rotate")
+	c.mustRun(nil, "node", "rebind", server.Name)
+	c.mustSucceed(errors.Join(server.Kill(), server.Start(), c.AwaitUp(t.Context(), server)))
+
+	c.mustRun(nil, "volume", "restore", "db")
+	c.mustRun(nil, "volume", "revert", "db", "safe", "--yes")
+	c.expectImage("db", image)
 }
 
 // TestDeletedShareIsPurgedWhenItsLockEnds has a type without a recycle bin, so that only the lock

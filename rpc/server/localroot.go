@@ -11,8 +11,8 @@ import (
 )
 
 // LocalRootKey is the gRPC metadata key with which a caller that has a node's certificate may read
-// on that node, and call CreateUser and the methods that reveal the cluster's keys. This grants nothing
-// new: a user who can read the node's key can also read its copy of the state, and the CA's key.
+// on that node, and call CreateUser and the methods that reveal the cluster's keys. This grants
+// nothing new: a user who can read the node's key can also read its state, and the CA's key.
 const LocalRootKey = "cairn-local-root"
 
 func isLocalRootCall(ctx context.Context) bool {

@@ -332,10 +332,15 @@ func needsCertificate(method string) bool {
 	return false
 }
 
-// revealsClusterKeys reports whether the method's result gives access to the cluster's keys, with
-// which the caller could act as a node and break locks.
+// revealsClusterKeys reports whether the method returns or sets a secret that opens the cluster's
+// keys. With those, the caller could act as a node and break locks.
 func revealsClusterKeys(method string) bool {
-	return method == pb.NodeService_CreateNodeToken_FullMethodName || method == pb.ClusterService_PlanStateBackups_FullMethodName
+	switch method {
+	case pb.NodeService_CreateNodeToken_FullMethodName, pb.ClusterService_PlanStateBackups_FullMethodName,
+		pb.ClusterService_LockCluster_FullMethodName, pb.ClusterService_ReplaceRecoveryKey_FullMethodName:
+		return true
+	}
+	return false
 }
 
 // needsLogin reports whether the method requires a certificate or a password login. With such a

@@ -24,22 +24,25 @@ var nodeLockView = view[*pb.NodeLock]{
 }
 
 func (a *App) newClusterLockCmd() *cobra.Command {
-	var file string
+	var file, nodeConfig string
 	cmd := a.newCommand(commandSpec{
 		use: "lock", short: "Encrypt the keys on the disks of all nodes", features: withOutput | withDryRun | withWait,
 		long: `Encrypt the keys in the data directories of all nodes, so that a stolen machine does not have them. Each node, and the
 witness, needs an unlock_command in its configuration, which it runs at each start. All nodes must be up. They keep serving.
 
 The command checks each node's unlock_command, shows a new recovery passphrase, and asks you to enter it. That passphrase
-starts a node whose command fails. A lock cannot be undone. If the command is interrupted, repeat it.`,
+starts a node whose command fails. A lock cannot be undone. If the command is interrupted, repeat it.
+
+` + nodeRootHelp,
 		example: "cairn cluster lock\ncairn cluster lock --passphrase-file recovery.txt",
-		run:     func(ctx context.Context, r *runner, _ []string) error { return lockCluster(ctx, r, file) },
+		run:     func(ctx context.Context, r *runner, _ []string) error { return lockCluster(ctx, r, file, nodeConfig) },
 	})
 	cmd.Flags().StringVar(&file, "passphrase-file", "", "`FILE` with your own recovery passphrase (default: generate one)")
+	addNodeConfigFlag(cmd, &nodeConfig)
 	return cmd
 }
 
-func lockCluster(ctx context.Context, r *runner, file string) error {
+func lockCluster(ctx context.Context, r *runner, file, nodeConfig string) error {
 	lock, err := r.checkNodeLocks(ctx)
 	if err != nil {
 		return err
@@ -66,7 +69,11 @@ func lockCluster(ctx context.Context, r *runner, file string) error {
 	}
 	call, cancel := context.WithTimeout(ctx, waitTimeout) // Unlock commands can be slow.
 	defer cancel()
-	if _, err := r.LockCluster(call, &pb.LockClusterRequest{Mutation: r.newMutationOptions(), RecoveryKey: key}); err != nil {
+	err = r.callAsNodeRootIfNeeded(call, nodeConfig, func(r *runner) error {
+		_, err := r.LockCluster(call, &pb.LockClusterRequest{Mutation: r.newMutationOptions(), RecoveryKey: key})
+		return err
+	})
+	if err != nil {
 		return fmt.Errorf("%w; keep the passphrase unless cairn cluster lock-status shows that the cluster is not locked", err)
 	}
 	return r.finishLock(ctx, lock)

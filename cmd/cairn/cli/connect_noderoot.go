@@ -37,6 +37,9 @@ func (r *runner) connectAsNodeRoot(ctx context.Context, path string) (*runner, e
 	if err != nil {
 		return nil, err
 	}
+	if config, err = r.unlockDataDir(ctx, config); err != nil {
+		return nil, err
+	}
 	name, local, err := node.LocalRootConfig(config)
 	if err != nil {
 		return nil, err

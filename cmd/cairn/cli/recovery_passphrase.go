@@ -30,7 +30,7 @@ const (
 )
 
 func (a *App) newRecoveryPassphraseCmd() *cobra.Command {
-	var checked, chosen string
+	var checked, chosen, nodeConfig string
 	check := a.newCommand(commandSpec{
 		use: "check", short: "Check your copy of the recovery passphrase", features: withOutput | noDeadline,
 		long: "Check that a passphrase is the recovery passphrase of the cluster. The passphrase does not leave this machine.",
@@ -49,16 +49,19 @@ func (a *App) newRecoveryPassphraseCmd() *cobra.Command {
 	change := a.newCommand(commandSpec{
 		use: "change", short: "Replace the recovery passphrase", features: withOutput | withDryRun | withWait,
 		long: `Replace the recovery passphrase of a locked cluster. You do not need the old one. A node that is down keeps the old
-passphrase until it has returned.`,
+passphrase until it has returned.
+
+` + nodeRootHelp,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			return changeRecoveryPassphrase(ctx, r, chosen)
+			return changeRecoveryPassphrase(ctx, r, chosen, nodeConfig)
 		},
 	})
 	change.Flags().StringVar(&chosen, "passphrase-file", "", "`FILE` with your own new passphrase (default: generate one)")
+	addNodeConfigFlag(change, &nodeConfig)
 	return a.newParentCommand("recovery-passphrase", "The passphrase that unlocks any node", check, change)
 }
 
-func changeRecoveryPassphrase(ctx context.Context, r *runner, file string) error {
+func changeRecoveryPassphrase(ctx context.Context, r *runner, file, nodeConfig string) error {
 	lock, err := r.GetClusterLock(ctx, &pb.GetClusterLockRequest{})
 	if err = cmp.Or(err, checkIsLocked(lock)); err != nil {
 		return err
@@ -68,7 +71,11 @@ func changeRecoveryPassphrase(ctx context.Context, r *runner, file string) error
 		if err != nil {
 			return err
 		}
-		if _, err := r.ReplaceRecoveryKey(ctx, &pb.ReplaceRecoveryKeyRequest{Mutation: r.newMutationOptions(), RecoveryKey: key}); err != nil {
+		err = r.callAsNodeRootIfNeeded(ctx, nodeConfig, func(r *runner) error {
+			_, err := r.ReplaceRecoveryKey(ctx, &pb.ReplaceRecoveryKeyRequest{Mutation: r.newMutationOptions(), RecoveryKey: key})
+			return err
+		})
+		if err != nil {
 			return fmt.Errorf("%w; keep both passphrases until cairn cluster recovery-passphrase check has accepted one", err)
 		}
 		if lock, err = r.waitForNodeLocks(ctx); err != nil {

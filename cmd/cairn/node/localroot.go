@@ -11,7 +11,7 @@ import (
 )
 
 // LocalRootConfig returns the node's name, and a configuration that connects to the local server
-// with the node's own certificate. It may read and create users, and must not be stored.
+// with the node's own certificate. See server.LocalRootKey for its rights. Do not store it.
 func LocalRootConfig(config Config) (name string, _ client.Config, _ error) {
 	id, err := config.OpenIdentity()
 	if err != nil {
