@@ -94,7 +94,7 @@ func TestAdministratorCannotTakeKeysOfLockedSnapshot(t *testing.T) {
 	c.mustRun(nil, "volume", "create", "clone", "--from-snapshot", "db/safe")
 	c.mustRun(nil, "volume", "delete", "clone", "--now", "--yes")
 	c.mustRun(nil, "volume", "delete", "db", "--snapshots", "--yes")
-	c.mustRun(nil, "cluster", "key", "rotate")
+	c.mustRun(nil, "cluster", "rotate-key")
 	c.mustRun(nil, "node", "rebind", server.Name)
 	c.mustSucceed(errors.Join(server.Kill(), server.Start(), c.AwaitUp(t.Context(), server)))
 
