@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	member "github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/cmd/cairn/node"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -54,7 +55,7 @@ func (p *plantedText) trackKey(kind, name string) string {
 	var share cairnv1.Share
 	p.mustRun(&share, kind, "show", name)
 	server := p.Server(share.GetReplicas()[0].GetNode())
-	saved, err := member.FetchBackup(p.t.Context(), server.DataDir(), server.Address())
+	saved, err := node.FetchBackup(p.t.Context(), p.unlockedConfig(server))
 	p.mustSucceed(err)
 	state, err := member.ReadBackup(bytes.NewReader(saved))
 	p.mustSucceed(err)

@@ -210,6 +210,14 @@ func (c *cluster) mustRunAt(servers []*local.Server, response proto.Message, arg
 	}
 }
 
+// expectSuccess fails the test immediately if the command has failed.
+func (o cliResult) expectSuccess(t *testing.T) {
+	t.Helper()
+	if o.code != 0 {
+		t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
+	}
+}
+
 // expectFailure fails the test unless the command exited with the given code, printed nothing on
 // stdout, and printed one reasonably short line on stderr that contains all the words.
 func (o cliResult) expectFailure(t *testing.T, code int, words ...string) {

@@ -35,7 +35,7 @@ type commandCase struct {
 // and the CSI plugins, which run until they are stopped.
 func localCommands() []string {
 	return []string{
-		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster rebuild", "cluster recover", "cluster undo-init", "cluster restore", "completion", "dev", "doctor", "help", "node join", "pool decrypt", "pool replay", "server", "version",
+		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster rebuild", "cluster recover", "cluster undo-init", "cluster restore", "completion", "dev", "doctor", "help", "node join", "node unlock", "pool decrypt", "pool replay", "server", "version",
 		"csi controller", "csi node", "csi server",
 	}
 }
@@ -273,6 +273,11 @@ func commandCases() []commandCase {
 		{role: administrator, line: "cluster network remove --dry-run"},
 		{role: projectReader, line: "cluster ca show"},
 		{role: administrator, line: "cluster rotate-key --dry-run"},
+		{role: administrator, line: "cluster lock-status"},
+		{role: administrator, line: "cluster lock --dry-run", code: exitPrecondition},
+		{role: administrator, line: "cluster recovery-passphrase check", code: exitPrecondition},
+		{role: administrator, line: "cluster recovery-passphrase change", code: exitPrecondition},
+		{role: administrator, line: "node rebind n1", code: exitPrecondition},
 		{role: administrator, line: "cluster ca replace --dry-run"},
 		{role: administrator, line: "cluster ca finish --yes", code: exitPrecondition},
 		{role: clusterReader, line: "node list"},

@@ -18,7 +18,6 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
-	"github.com/cairn-storage/cairn/cluster/identity"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -34,7 +33,7 @@ func (c *cluster) addWitness() *local.Server {
 // trackClusterKeys tracks the keys of a storage node, as text and as raw bytes.
 func (s *secretTracker) trackClusterKeys(server *local.Server, when string) {
 	s.t.Helper()
-	id, err := identity.Load(server.DataDir())
+	id, err := s.unlockedConfig(server).OpenIdentity()
 	s.mustSucceed(err)
 	s.trackSecret("cluster key "+when, string(id.ClusterKey))
 	s.trackSecret("key of sessions "+when, string(id.Secret()))
