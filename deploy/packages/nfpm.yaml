@@ -20,6 +20,7 @@ suggests: [
   tgt, open-iscsi, # iSCSI
   nftables, iproute2, # automatic failover, share networks
   restic, qemu-utils, xz-utils, # backups, disk images
+  clevis, clevis-tpm2, # locked clusters
   winbind, libnss-winbind, krb5-user, nslcd, libnss-ldapd, ldap-utils # security services
   ]
 contents:
