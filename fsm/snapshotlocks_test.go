@@ -35,6 +35,7 @@ func TestRandomCommandsNeverBreakLocks(t *testing.T) {
 		if h.withProbability(40) {
 			h.focus, next = "m1", h.randomMirrorCommand
 			h.createMirroredVolume()
+			mustApply(h, h.a, &CreateType{cairn.ShareType{Name: "async", Format: cairn.FormatBlock, Replication: cairn.ReplicationDR, Snapshots: true, Clone: true, Revert: true}})
 		}
 		h.createLockedSnapshots()
 		now := int64(time.Hour)
@@ -47,6 +48,8 @@ func TestRandomCommandsNeverBreakLocks(t *testing.T) {
 				c = h.randomLockCommand()
 			case n < 50:
 				c = h.randomRemoval()
+			case n < 62:
+				c = h.randomReportOfProgressOrLoss()
 			}
 			meta := Meta{At: now}
 			if now += second; h.withProbability(3) { // The proposer's clock is wrong.
@@ -149,9 +152,31 @@ func (h *history) randomLockCommand() Command {
 
 // randomRemoval makes the commands that destroy data more frequent.
 func (h *history) randomRemoval() Command {
+	switch h.rng.IntN(8) {
+	case 0:
+		return &DeleteShare{ID: unlockedClone, Snapshots: true}
+	case 1:
+		return &RetypeShare{Share: h.focus, Type: "async"} // The mirrors become standbys, and discard their data.
+	}
 	return h.randomCommandOf([]Op{
 		OpDeleteSnapshot, OpDeleteShare, OpDeleteShare, OpRestoreShare, OpRemoveReplica, OpRemoveReplica, OpRemoveNode, OpRevertShare, OpRetypeShare, OpDeleteGroup,
 	})
+}
+
+// randomReportOfProgressOrLoss lets deletions finish, and leaves some snapshots with one copy.
+func (h *history) randomReportOfProgressOrLoss() Command {
+	v := h.a.View()
+	r := v.Replica(cairn.ReplicaID(h.randomKey(v.replicas.raw)))
+	if r == nil {
+		return &RecordClock{}
+	}
+	report := newReportOfDesiredState(v, r)
+	if len(report.Snapshots) == 0 && h.withProbability(30) {
+		for i := range v.InstancesOn(r.ID) {
+			report.Snapshots = append(report.Snapshots, SnapshotHave{Snapshot: i.Snapshot, Have: cairn.Absent})
+		}
+	}
+	return report
 }
 
 func (h *history) randomCommandOfAnyOp() Command {
