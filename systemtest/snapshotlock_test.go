@@ -11,7 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/testkit/csitest"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -113,4 +117,16 @@ func TestDeletedShareIsPurgedWhenItsLockEnds(t *testing.T) {
 	c.mustRun(nil, "snapshot", "create", "docs", "s", "--lock", "5s")
 	c.mustRun(nil, "share", "delete", "docs", "--snapshots", "--yes")
 	c.mustSucceed(c.AwaitEmptyPools(t.Context()))
+}
+
+func TestCSIKeepsLockedSnapshot(t *testing.T) {
+	t.Parallel()
+	s := startCluster(t, 1).startCSI()
+	volume, restore := s.Create(newClaim("db", "block", 4)), newClaim("restored", "block", 4)
+	restore.Snapshot = s.Snapshot(volume, "safe")
+	s.mustRun(nil, "snapshot", "lock", restore.Snapshot, "--for", "7d")
+	s.Delete(volume)
+	_, err := s.DeleteSnapshot(t.Context(), &csi.DeleteSnapshotRequest{SnapshotId: restore.Snapshot})
+	csitest.ExpectError(t, err, codes.FailedPrecondition, "is locked until")
+	s.Create(restore)
 }
