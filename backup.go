@@ -18,6 +18,8 @@ type BackupResult struct {
 	// Bytes is the number of bytes read, and Stored the number that were new to the repository.
 	// Stored is 0 if the node failed after creating the backup but before reporting it.
 	Bytes, Stored int64
+	// Omitted describes the files that the backup lacks. It is empty if the backup is complete.
+	Omitted string `json:",omitempty" since:"11"`
 }
 
 // RestoreSuffix is appended to the name of a share while a backup is being restored into it.

@@ -39,6 +39,8 @@ type StateBackups struct {
 	Plan        BackupPlan
 	RequestedAt int64 // when the plan was last set, or a restore was confirmed
 	SavedAt     int64 // time of the last backup, or 0 if there was none since RequestedAt
+	// Salt and the cluster's key yield the passphrase. It is empty until the passphrase is changed.
+	Salt string `json:"-" since:"11"`
 }
 
 // DefaultMinPasswordLength is the MinPasswordLength of a new cluster.

@@ -92,6 +92,7 @@ var eventTexts = map[string]string{
 	"cluster.max_lock":        "a snapshot can be locked for at most %s",
 	"cluster.network":         "the second network is %s",
 	"cluster.network/removed": "the second network %s is removed",
+	"cluster.passphrase":      "the saved states of cluster %s have a new passphrase",
 	"cluster.restored":        "node %s begins with a backup of the state that was %t old; the other nodes have to join again",
 
 	"cluster.rebalancing": "the cluster rebalances the roles of volumes after an outage (planned promotions: %s, task %s)",

@@ -1,8 +1,10 @@
 package cairn
 
 import (
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Setting is a section of the nodes' configuration that is stored once for the cluster. A node
@@ -22,7 +24,13 @@ const repositoryPrefix = "backup."
 const (
 	SettingLocation = "repository"
 	SettingMembers  = "members"
+	// SettingAppendOnly marks a repository from which only another machine deletes. Its value is the
+	// time for which that machine retains every backup.
+	SettingAppendOnly = "append_only"
 )
+
+// The limits of the value of SettingAppendOnly.
+const minAppendOnly, maxAppendOnly = 24 * time.Hour, 3650 * 24 * time.Hour
 
 // RepositorySection returns the section of the backup repository with the name.
 func RepositorySection(name string) string { return repositoryPrefix + name }
@@ -39,6 +47,19 @@ func (s *Setting) Repository() (string, bool) { return strings.CutPrefix(s.Secti
 
 // IsOpenToMembers reports whether members may use the setting's repository.
 func (s *Setting) IsOpenToMembers() bool { return s.Values[SettingMembers] == "true" }
+
+// AppendOnly returns the duration in SettingAppendOnly, or 0 if the cluster may delete backups.
+func (s *Setting) AppendOnly() (time.Duration, error) {
+	text, isSet := s.Values[SettingAppendOnly]
+	if !isSet {
+		return 0, nil
+	}
+	retention, err := ParseDuration(text)
+	if err != nil || retention < minAppendOnly || retention > maxAppendOnly {
+		return 0, fmt.Errorf("%s: append-only %.40q: want the time for which each backup is retained, from 1d to 3650d, or off: %w", s.Ref(), text, ErrInvalid)
+	}
+	return retention, nil
+}
 
 // Ref returns a reference to the protocol or repository.
 func (s *Setting) Ref() Ref {

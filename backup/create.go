@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"slices"
@@ -18,7 +19,17 @@ import (
 
 // Secrets give access to a repository. The access key is only for S3. If restic's ID of the
 // repository is set, Check rejects any other repository at the location.
-type Secrets struct{ ID, Password, AccessKeyID, SecretAccessKey string }
+type Secrets struct {
+	ID, Password, AccessKeyID, SecretAccessKey string
+	RESTUser, RESTPassword                     string // the login of a REST server
+	OldPassword                                string // see Repository.RemoveOldPassword
+}
+
+// locationWithLogin is for restic's environment. Restic before 0.16.1 reads a login only from the URL.
+func (r *Repository) locationWithLogin() string {
+	login := url.UserPassword(r.Secrets.RESTUser, r.Secrets.RESTPassword)
+	return strings.Replace(r.Location, "://", "://"+login.String()+"@", 1)
+}
 
 func (s Secrets) environment() (env []string) {
 	if s.Password != "" {

@@ -37,7 +37,14 @@ func (r *Repository) verify(ctx context.Context) error {
 			v.at = min(v.at, task.StartedAt)
 		}
 	}
+	blamePrune, err := r.watchForeignPrune(ctx)
+	if err != nil {
+		return err
+	}
 	if err = v.run(ctx, r, before); err != nil || v.example != "" {
+		if err := blamePrune(); err != nil {
+			return err
+		}
 		after, readErr := r.shared.readView(ctx)
 		if readErr != nil {
 			return readErr
@@ -145,7 +152,7 @@ func (r *Repository) repair(ctx context.Context, logger *slog.Logger) error {
 	var damaged, lines []string
 	var obstacle string
 	err := r.shared.rewriteData(ctx, func(ctx context.Context) (err error) {
-		if corrupt, obstacle, err = r.repairIndex(ctx, corrupt); err == nil && len(corrupt) == 0 {
+		if corrupt, obstacle, err = r.repairIndex(ctx, corrupt); err == nil && obstacle == "" {
 			damaged, lines, err = r.findDamagedBackups(ctx)
 		}
 		return err
@@ -166,6 +173,8 @@ func (r *Repository) repair(ctx context.Context, logger *slog.Logger) error {
 		row.CorruptPacks = corrupt
 		if recordAssessment(row, damaged, lines); len(corrupt) > 0 {
 			row.Doubt = "new backups fail, and any earlier one may be damaged, because " + obstacle
+		} else if obstacle != "" {
+			row.Doubt = "any backup may be damaged, including new ones, because " + obstacle
 		}
 	})
 }

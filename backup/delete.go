@@ -18,6 +18,9 @@ const maxArguments = 5000
 // Delete removes backups, and prunes the data that no other backup needs. During a restore, or while
 // other backups are damaged or lost, the repository's owner prunes later.
 func (r *Repository) Delete(ctx context.Context, ids ...string) error {
+	if r.isAppendOnly() {
+		return fmt.Errorf("repository %s: is append-only, so the cluster deletes nothing there; delete the backup on the machine that expires them: %w", r.Name, cairn.ErrPrecondition)
+	}
 	all, warnings, err := r.ListWithWarnings(ctx)
 	if err != nil {
 		return err
@@ -64,7 +67,7 @@ func (r *Repository) forget(ctx context.Context, ids []string) error {
 			return err
 		}
 		if i := slices.IndexFunc(left, func(b Backup) bool { return slices.Contains(ids, b.ID) }); i >= 0 {
-			return fmt.Errorf("repository %s: backup %s was not deleted: %s; check that node %s may delete files there: %w",
+			return fmt.Errorf("repository %s: backup %s was not deleted: %s; let node %s delete files there, or mark the repository as append-only: %w",
 				r.Name, left[i].ID, summarizeResticStderr(stderr.Bytes()), r.Node, cairn.ErrPrecondition)
 		}
 		return r.shared.update(ctx, func(row *cairn.RepositoryState) {

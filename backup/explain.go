@@ -31,8 +31,8 @@ var legacyErrorPatterns = []struct {
 	code int
 }{
 	// Restic 0.14 prints "Is there a repository at the following location?" after any error, so
-	// also require the "not found" text of the local, SFTP or S3 backend.
-	{regexp.MustCompile(`(?m)(no such file or directory|file does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
+	// also require the "not found" text of the local, SFTP, REST or S3 backend.
+	{regexp.MustCompile(`(?m)(no such file or directory|(file|<config/>) does not exist|The specified (key|bucket) does not exist\.?)\nIs there a repository at the following location\?$`), exitMissing},
 	{regexp.MustCompile(`^Stat: The specified bucket does not exist`), exitMissing}, // See Repository.Check.
 	{regexp.MustCompile(`(?m)^unable to create lock in backend: repository is already locked`), exitLocked},
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
@@ -63,7 +63,7 @@ func (r *Repository) translateResticError(err error) error {
 	case code == exitMissing && r.PasswordFile == "":
 		return missingError{fmt.Errorf("repository %s: does not exist at %s on node %s; mount the same storage there on every node, or relocate the repository if it is lost: %w", r.Name, r.Location, r.Node, cairn.ErrPrecondition)}
 	case code == exitPassword && r.PasswordFile == "":
-		return fmt.Errorf("repository %s: %s has another password; add the repository with that one: %w", r.Name, r.Location, cairn.ErrPrecondition)
+		return passwordError{fmt.Errorf("repository %s: %s has another password; add the repository with that one: %w", r.Name, r.Location, cairn.ErrPrecondition)}
 	case code == exitMissing:
 		return fmt.Errorf("repository %s: does not exist at %s; if it did before, mount its disk; otherwise create it with `restic --repo '%[2]s' --password-file '%s' init` on node %s: %w",
 			r.Name, r.Location, r.PasswordFile, r.Node, cairn.ErrPrecondition)
@@ -75,6 +75,8 @@ func (r *Repository) translateResticError(err error) error {
 		return fmt.Errorf("repository %s: a disk is full: %s; delete old backups, or free some space: %w", r.Name, summary, cairn.ErrNoSpace)
 	case strings.Contains(summary, "unable to start the sftp session"):
 		return fmt.Errorf("repository %s: restic on node %s: %s; check that ssh works there without a prompt: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
+	case strings.HasPrefix(r.Location, "rest:") && strings.Contains(summary, "401 Unauthorized"):
+		return fmt.Errorf("repository %s: %s rejects the login; add the repository with a user and a password of that server: %w", r.Name, r.Location, cairn.ErrPrecondition)
 	case code == exitIncomplete:
 		return r.unreadableFilesError(summary)
 	}

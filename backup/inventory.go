@@ -23,6 +23,7 @@ func (b Backup) toKnown() cairn.KnownBackup {
 type inventory struct {
 	isPresent map[string]bool     // has the IDs that were known before the listing
 	unknown   []cairn.KnownBackup // the cluster's other backups
+	expired   []string            // known backups that another machine was allowed to delete
 	rewrites  uint64              // of the row before the listing
 }
 
@@ -50,8 +51,15 @@ func (r *Repository) takeInventory(ctx context.Context) (*inventory, error) {
 			isUnknown[id] = true
 		}
 	}
+	mayExpire := r.newExpiryRule(view)
+	for _, b := range row.Known {
+		if !found.isPresent[b.ID] && mayExpire(b) {
+			found.expired = append(found.expired, b.ID)
+			delete(found.isPresent, b.ID)
+		}
+	}
 	// An outdated copy still has backups that have expired in the original.
-	newest := newestKnown(row).ID
+	newest := newestKnown(row, mayExpire).ID
 	isOutdated := newest != "" && !found.isPresent[newest]
 	// A rewriter may be deleting the unknown backups, and so may the original of a restored cluster.
 	if len(isUnknown) == 0 || isOutdated || isUp(view, row.Rewriter) || view.IsRestoreUnconfirmed() {
@@ -83,6 +91,7 @@ func (s snapshot) toKnown(view *fsm.View) (_ cairn.KnownBackup, isOwn bool) {
 // that is still known has not been deleted.
 func (found *inventory) record(c *fsm.UpdateRepository) {
 	row := &c.State
+	c.Forget = append(c.Forget, found.expired...)
 	for _, b := range row.Known {
 		switch isPresent, wasKnown := found.isPresent[b.ID]; {
 		case row.BadSnapshot != "" && strings.HasPrefix(row.BadSnapshot, b.ID): // Its condition asks to remove it.

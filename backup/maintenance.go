@@ -117,8 +117,8 @@ func (m *Maintenance) deleteObsoleteRows(ctx context.Context, all map[string]Rep
 // saver.Expirer.
 func (s *Store) RequestExpiry(ctx context.Context, name string) (hasOwner bool, err error) {
 	r, err := s.openShared(ctx, name, nil)
-	if err != nil || r.shared == nil {
-		return false, err
+	if err != nil || r.shared == nil || r.isAppendOnly() {
+		return err == nil && r.isAppendOnly(), err
 	}
 	return true, r.shared.update(ctx, func(row *cairn.RepositoryState) {
 		if row.Requested == row.Completed {

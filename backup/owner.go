@@ -201,7 +201,8 @@ func (o *owner) takeOver(ctx context.Context, row *cairn.RepositoryState) error 
 func hasElapsed(since int64, d time.Duration) bool { return time.Since(time.Unix(0, since)).Abs() >= d }
 
 func (o *owner) nextStep(state *sharedState, row *cairn.RepositoryState) (step, bool) {
-	canChange := row.IsAssessed() && o.store.checkOwned(o.key.name) == nil
+	r := o.store.repositories()[o.key.name]
+	canChange := row.IsAssessed() && o.store.checkOwned(o.key.name) == nil && !r.isAppendOnly()
 	isDue := [stepCount]bool{
 		stepVerify: row.Requested > row.Completed || hasElapsed(row.PartAt, partInterval),
 		stepRepair: row.NeedsRepair,

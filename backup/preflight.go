@@ -28,7 +28,11 @@ func packPath(id string) string { return fmt.Sprintf("data/%.2s/%[1]s", id) }
 // checkNotOutdated rejects a repository that lacks the cluster's newest backup. A copy has the ID
 // and the password of its original, so only the contents show that it is below an unmounted NAS.
 func (r *Repository) checkNotOutdated(ctx context.Context) error {
-	newest := newestKnown(r.shared.row())
+	if r.shared == nil {
+		return nil
+	}
+	view := r.shared.member.View()
+	newest := newestKnown(r.shared.rowIn(view), r.newExpiryRule(view))
 	if newest.ID == "" {
 		return nil
 	}
@@ -57,9 +61,9 @@ func (r *Repository) checkNotOutdated(ctx context.Context) error {
 
 // newestKnown ignores a backup of a clock that was ahead, which would stay the newest. It also
 // ignores the cluster's states, because the leader replaces a lost one by itself.
-func newestKnown(row *cairn.RepositoryState) cairn.KnownBackup {
+func newestKnown(row *cairn.RepositoryState, mayExpire func(cairn.KnownBackup) bool) cairn.KnownBackup {
 	for _, b := range slices.Backward(row.Known) {
-		if b.Share != "" && b.At <= time.Now().UnixNano() {
+		if b.Share != "" && b.At <= time.Now().UnixNano() && !mayExpire(b) {
 			return b
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -27,14 +28,19 @@ import (
 type Repository struct {
 	Name         string // name by which users refer to the repository
 	Node         string // name of the local node, for messages
-	Location     string // in restic's syntax: a directory, sftp:… or s3:…
+	Location     string // in restic's syntax: a directory, sftp:…, rest:… or s3:…
 	PasswordFile string
 	// Secrets are used if PasswordFile is empty.
-	Secrets    Secrets
-	Cache      string // cache directory, used only by restic
-	progress   *progress
-	shared     *sharedState
-	reportWait *func(string) // may be nil; a pointer keeps the type comparable
+	Secrets Secrets
+	Cache   string // cache directory, used only by restic
+	// AppendOnly is 0 if the cluster may delete backups. Otherwise only another machine does, and it
+	// retains each backup for at least this time.
+	AppendOnly time.Duration
+	// currentPassword may be nil. It lets a long task continue after a change of the password.
+	currentPassword *func() string
+	progress        *progress
+	shared          *sharedState
+	reportWait      *func(string) // may be nil; a pointer keeps the type comparable
 }
 
 // Backup is a point-in-time copy of a share or volume.
@@ -174,7 +180,16 @@ type resticCmd struct {
 }
 
 func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, error) {
-	args := []string{"--repo", r.Location, "--cache-dir", r.Cache, "--json", "--quiet"}
+	secrets := r.Secrets
+	if r.currentPassword != nil {
+		secrets.Password = cmp.Or((*r.currentPassword)(), secrets.Password)
+	}
+	args, env := []string{"--cache-dir", r.Cache, "--json", "--quiet"}, secrets.environment()
+	if secrets.RESTUser != "" && strings.HasPrefix(r.Location, "rest:") {
+		env = append(env, "RESTIC_REPOSITORY="+r.locationWithLogin())
+	} else {
+		args = append([]string{"--repo", r.Location}, args...)
+	}
 	if cmd.hasNoCache || !r.hasCacheSpace() {
 		args = append(args, "--no-cache")
 	}
@@ -184,7 +199,7 @@ func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, erro
 		}
 		args = append(args, "--password-file", r.PasswordFile)
 	}
-	restic := tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Env: r.Secrets.environment(), Stderr: cmd.stderr}
+	restic := tool.Cmd{Name: "restic", Dir: cmd.dir, Args: append(args, cmd.args...), Env: env, Stderr: cmd.stderr}
 	if cmd.mount != "" {
 		// A chdir before the exec could deadlock: this process cannot collect garbage during a fork.
 		// Restic needs PWD, because getcwd fails in a detached file system.
@@ -281,7 +296,7 @@ func (r *Repository) deleteIncompleteBackup(ctx context.Context, run string) err
 	if err != nil {
 		return err
 	}
-	if len(left) == 0 {
+	if len(left) == 0 || r.isAppendOnly() {
 		return r.unlockAfterKill(ctx)
 	}
 	return r.forget(ctx, []string{left[0].ID})

@@ -85,6 +85,12 @@ func (s *Store) openRepository(name string, report func(done, total int64)) (*Re
 	if report != nil {
 		r.progress = &progress{report: report}
 	}
+	r.currentPassword = new(func() string {
+		if now := s.repositories()[name]; now.key() == r.key() {
+			return now.Secrets.Password
+		}
+		return ""
+	})
 	return &r, nil
 }
 
@@ -193,7 +199,16 @@ func (s *Store) Restore(ctx context.Context, job saver.Job) (warnings []string, 
 	if err := r.awaitNoRewriter(ctx); err != nil {
 		return nil, err
 	}
-	defer func() { s.reportRestore(ctx, r, job.Backup, err) }()
+	blamePrune, err := r.watchForeignPrune(ctx)
+	if err != nil {
+		return nil, err
+	}
+	defer func() {
+		if suggestsDamage(err) {
+			err = cmp.Or(blamePrune(), err)
+		}
+		s.reportRestore(ctx, r, job.Backup, err)
+	}()
 	err = s.Replicas.RestoreInto(ctx, job.Share.Active, func(ctx context.Context, object drivers.Object) (err error) {
 		// failpoint: restoring
 		if job.Share.IsVolume() {

@@ -179,9 +179,15 @@ func (r *Repository) repairIndex(ctx context.Context, corrupt []string) (left []
 	switch found, err := r.resticVersion(ctx); {
 	case err != nil:
 		return nil, "", err
+	case len(left) == 0 && r.isAppendOnly():
+		obstacle, err := r.checkIndexWithoutRepair(ctx)
+		return nil, obstacle, err
 	case len(left) == 0:
 	case unreadable != nil: // No restic salvages it, and it is intact if the cause was an outage after all.
 		return left, fmt.Sprintf("%s cannot be read (file 1 of %d): %.100s; repair the storage, %s", packPath(unreadable.file.id), len(left), unreadable.cause, lastResort), nil
+	case r.isAppendOnly():
+		return left, fmt.Sprintf("%s is corrupt (file 1 of %d); run restic repair packs on the machine that expires its backups, and then verify the repository",
+			packPath(left[0]), len(left)), nil
 	case !version.AtLeast(found, salvageVersion):
 		return left, fmt.Sprintf("%s is corrupt (file 1 of %d), and restic %s on node %s cannot salvage it; install restic %s or later, %s",
 			packPath(left[0]), len(left), found, r.Node, salvageVersion, lastResort), nil

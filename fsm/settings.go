@@ -65,6 +65,9 @@ func (c *PutSetting) apply(tx *Tx) (string, error) {
 	}
 	row.UpdatedAt = max(tx.meta.At, old.UpdatedAt+1)
 	putRow(tx, tx.settings, &row)
+	if old.Section != "" && !bytes.Equal(old.SealedSecrets, row.SealedSecrets) {
+		tx.saveStateWithNewSecrets()
+	}
 	tx.emitEvent("setting.set", "", row.Ref(), row.Ref())
 	return row.Section, nil
 }

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"slices"
 
 	"github.com/cairn-storage/cairn"
@@ -11,7 +12,10 @@ const stateBackupsVersion = 10
 
 // PlanStateBackups sets the schedule by which the cluster saves its state, and makes a backup due.
 // The zero plan ends the backups.
-type PlanStateBackups struct{ Plan cairn.BackupPlan }
+type PlanStateBackups struct {
+	Plan cairn.BackupPlan
+	Salt string `since:"11"` // changes the passphrase, unless it is empty
+}
 
 // RecordStateBackup records that the leader has saved the state. RequestedAt is the value in that
 // state, so that an older state does not satisfy a newer request.
@@ -54,11 +58,26 @@ func (tx *Tx) updateCluster(change func(*cairn.Cluster)) (string, error) {
 }
 
 func (tx *Tx) requestStateBackup(row *cairn.Cluster, plan cairn.BackupPlan) {
-	row.StateBackups = cairn.StateBackups{Plan: plan, RequestedAt: max(tx.meta.At, row.StateBackups.RequestedAt+1)}
+	old := row.StateBackups
+	row.StateBackups = cairn.StateBackups{Plan: plan, RequestedAt: max(tx.meta.At, old.RequestedAt+1), Salt: old.Salt}
+}
+
+// RepositorySecretsVersion is the command version from which a repository can be append-only or on
+// a REST server, and can get a new password.
+const RepositorySecretsVersion = 11
+
+// saveStateWithNewSecrets follows a change of a repository's secrets, which a rebuild takes from
+// the saved state.
+func (tx *Tx) saveStateWithNewSecrets() {
+	if plan := tx.StateBackups().Plan; plan.When != "" && tx.hasVersion(RepositorySecretsVersion) {
+		row := *tx.Cluster()
+		tx.requestStateBackup(&row, plan)
+		putRow(tx, tx.clusters, &row)
+	}
 }
 
 func (c *PlanStateBackups) apply(tx *Tx) (string, error) {
-	if err := tx.checkInheritedBackupPlan(c.Plan); err != nil {
+	if err := cmp.Or(tx.checkInheritedBackupPlan(c.Plan), checkText("salt", c.Salt, maxMetadataKey, false)); err != nil {
 		return "", err
 	}
 	// Any node can become the leader, so a section in the files of some nodes is not enough.
@@ -72,6 +91,10 @@ func (c *PlanStateBackups) apply(tx *Tx) (string, error) {
 	return tx.updateCluster(func(row *cairn.Cluster) {
 		tx.emitBackupPlanEvent("", clusterRef(row), row.StateBackups.Plan, c.Plan)
 		tx.requestStateBackup(row, c.Plan)
+		if c.Salt != "" {
+			row.StateBackups.Salt = c.Salt
+			tx.emitEvent("cluster.passphrase", "", clusterRef(row), row.Name)
+		}
 	})
 }
 

@@ -13,7 +13,7 @@ import (
 
 var rebuildVerbs = map[string]func(*story, *args) Command{
 	"plan-state": func(_ *story, a *args) Command {
-		return &PlanStateBackups{cairn.BackupPlan{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Repository: a.takeValue("to", "")}}
+		return &PlanStateBackups{cairn.BackupPlan{When: a.takeValue("when", ""), Keep: a.takeValue("keep", ""), Repository: a.takeValue("to", "")}, a.takeValue("salt", "")}
 	},
 	"record-state": func(s *story, _ *args) Command { return &RecordStateBackup{s.m.View().StateBackups().RequestedAt} },
 	"ownership":    func(_ *story, a *args) Command { return &SetOwnership{a.hasFlag("confirmed")} },

@@ -34,12 +34,7 @@ func TestRepositoryOnSFTP(t *testing.T) { testRemoteRepository(t, "sshd", (*netw
 // damaged backup.
 func testRemoteRepository(t *testing.T, server string, start func(*networkCluster) remoteStorage) {
 	t.Parallel()
-	for _, program := range []string{server, "restic", "rclone"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skipf("needs %s, which .ci/run installs", program)
-		}
-	}
-	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 1) }, func(t *testing.T, n *networkCluster) {
+	withStorageServer(t, server, func(t *testing.T, n *networkCluster) {
 		storage := start(n)
 		n.mustSucceed(n.Start(t.Context(), 1))
 		for arguments, pattern := range storage.mistakes {
@@ -70,6 +65,16 @@ func testRemoteRepository(t *testing.T, server string, start func(*networkCluste
 	})
 }
 
+// withStorageServer runs body in a network for one node, if the server's program is installed.
+func withStorageServer(t *testing.T, server string, body func(*testing.T, *networkCluster)) {
+	for _, program := range []string{server, "restic", "rclone", "jq", "curl"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("needs %s, which .ci/run installs", program)
+		}
+	}
+	withCustomNetwork(t, func(t *testing.T) (*wires.Network, error) { return createBridge(t, 1) }, body)
+}
+
 // startStorageServer runs a program until the test ends, and waits for its port.
 func (n *networkCluster) startStorageServer(port, program string, args ...string) {
 	path, err := exec.LookPath(program)
@@ -86,26 +91,22 @@ func (n *networkCluster) startStorageServer(port, program string, args ...string
 	})
 }
 
+// The S3 server, and the secret of its access key "ID".
+const s3Endpoint, s3Secret = "http://" + wires.Gate + ":8333", "a-long-secret-key"
+
 func (n *networkCluster) startS3() remoteStorage {
-	const secret, endpoint = "a-long-secret-key", "http://" + wires.Gate + ":8333"
 	dir := n.t.TempDir()
 	config, key := filepath.Join(dir, "s3.json"), filepath.Join(dir, "key")
-	n.mustSucceed(os.WriteFile(key, []byte(secret+"\n"), 0o600))
-	n.mustSucceed(os.WriteFile(config, []byte(`{"identities": [{"name": "cairn", "actions": ["Admin"], "credentials": [{"accessKey": "ID", "secretKey": "`+secret+`"}]}]}`), 0o600))
+	n.mustSucceed(os.WriteFile(key, []byte(s3Secret+"\n"), 0o600))
+	n.mustSucceed(os.WriteFile(config, []byte(`{"identities": [{"name": "cairn", "actions": ["Admin"], "credentials": [{"accessKey": "ID", "secretKey": "`+s3Secret+`"}]}]}`), 0o600))
 	n.startStorageServer("8333", "weed", "-logdir="+dir, "server", "-dir="+dir, "-ip="+wires.Gate, "-s3", "-s3.config="+config,
 		"-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=32")
-	// The tests' servers have a broken proxy, and backups to S3 would use it.
-	server, err := n.Prepare()
-	n.mustSucceed(err)
-	restic, err := exec.LookPath("restic")
-	n.mustSucceed(err)
-	n.mustSucceed(os.MkdirAll(server.ToolDir(), 0o700))
-	n.mustSucceed(os.WriteFile(filepath.Join(server.ToolDir(), "restic"), fmt.Appendf(nil, "#!/bin/sh\nNO_PROXY=%s exec %q \"$@\"\n", wires.Gate, restic), 0o700))
+	n.bypassProxyForRestic()
 	flags := " --secret-key-file " + key + " --access-key-id "
 	return remoteStorage{
-		arguments: "s3:" + endpoint + "/bucket" + flags + "ID",
-		mistakes:  map[string]string{"s3:" + endpoint + "/bucket" + flags + "WRONG": `(?i)access key|denied`},
-		rclone:    fmt.Sprintf(":s3,provider=Other,endpoint=%q,access_key_id=ID,secret_access_key=%s:bucket", endpoint, secret),
+		arguments: "s3:" + s3Endpoint + "/bucket" + flags + "ID",
+		mistakes:  map[string]string{"s3:" + s3Endpoint + "/bucket" + flags + "WRONG": `(?i)access key|denied`},
+		rclone:    fmt.Sprintf(":s3,provider=Other,endpoint=%q,access_key_id=ID,secret_access_key=%s:bucket", s3Endpoint, s3Secret),
 	}
 }
 

@@ -16,6 +16,9 @@ type RepositorySecrets struct {
 	Password        string `json:"password"`
 	AccessKeyID     string `json:"access_key_id,omitempty"`
 	SecretAccessKey string `json:"secret_access_key,omitempty"`
+	RESTUser        string `json:"rest_user,omitempty"`
+	RESTPassword    string `json:"rest_password,omitempty"`
+	OldPassword     string `json:"old_password,omitempty"` // set until a change has removed its key
 }
 
 // RepositoryPassword returns the generated password of the repository with the name. It is derived

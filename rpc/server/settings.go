@@ -145,18 +145,17 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 		if err != nil {
 			return err
 		}
-		return updateRepositorySecrets(key, row, seal.RepositorySecrets{ID: id}, generated)
+		return updateRepositorySecrets(key, row, seal.RepositorySecrets{ID: id}, generated, false)
 	}
-	// Two runs of "restic init" at one location would leave a damaged repository.
-	select {
-	case s.addingRepository <- struct{}{}:
-		defer func() { <-s.addingRepository }()
-	case <-ctx.Done():
-		return nil, fmt.Errorf("repository %s: another one is still being added; try again: %w", req.GetName(), cairn.ErrBusy)
+	unlock, err := s.lockRepositories(ctx, req.GetName())
+	if err != nil {
+		return nil, err
 	}
+	defer unlock()
 	row, err := s.putSetting(ctx, req.GetMutation(), cairn.RepositorySection(req.GetName()), func(row *cairn.Setting) error {
 		oldSecrets = row.SealedSecrets
-		if old := row.Values[cairn.SettingLocation]; old != "" && old != req.GetLocation() && !req.GetRelocate() {
+		old := row.Values[cairn.SettingLocation]
+		if old != "" && old != req.GetLocation() && !req.GetRelocate() {
 			return fmt.Errorf("%s: is at %s; choose another name, or ask to relocate it: %w", row.Ref(), old, cairn.ErrExists)
 		}
 		row.Values[cairn.SettingLocation] = req.GetLocation()
@@ -165,8 +164,14 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 		} else if req.Members != nil {
 			delete(row.Values, cairn.SettingMembers)
 		}
-		given := seal.RepositorySecrets{Password: req.GetPassword(), AccessKeyID: req.GetAccessKeyId(), SecretAccessKey: req.GetSecretAccessKey()}
-		return updateRepositorySecrets(key, row, given, generated)
+		if err := s.setAppendOnly(row, req.GetAppendOnly()); err != nil {
+			return err
+		}
+		given := seal.RepositorySecrets{
+			Password: req.GetPassword(), AccessKeyID: req.GetAccessKeyId(), SecretAccessKey: req.GetSecretAccessKey(),
+			RESTUser: req.GetRestUser(), RESTPassword: req.GetRestPassword(),
+		}
+		return updateRepositorySecrets(key, row, given, generated, old != req.GetLocation())
 	}, open)
 	if err != nil {
 		return nil, err
@@ -179,13 +184,59 @@ func (s *settingService) AddRepository(ctx context.Context, req *pb.AddRepositor
 	return response, err
 }
 
-// checkRepositorySecrets does not quote the secrets, because errors are logged.
-func checkRepositorySecrets(req *pb.AddRepositoryRequest) error {
-	for _, secret := range []string{req.GetPassword(), req.GetAccessKeyId(), req.GetSecretAccessKey()} {
+// lockRepositories serializes the changes of repositories. Two runs of "restic init" at one
+// location would leave a damaged repository, and concurrent new keys could exceed their limit.
+func (s *settingService) lockRepositories(ctx context.Context, name string) (unlock func(), _ error) {
+	select {
+	case s.addingRepository <- struct{}{}:
+		return func() { <-s.addingRepository }, nil
+	case <-ctx.Done():
+		return nil, fmt.Errorf("repository %s: another one is still being added or changed; try again: %w", name, cairn.ErrBusy)
+	}
+}
+
+// setAppendOnly applies the field append_only of a request, and checks the resulting row.
+func (s *settingService) setAppendOnly(row *cairn.Setting, value string) error {
+	if value == "off" {
+		delete(row.Values, cairn.SettingAppendOnly)
+	} else if value != "" {
+		row.Values[cairn.SettingAppendOnly] = value
+	}
+	switch retention, err := row.AppendOnly(); {
+	case err != nil:
+		return err
+	case retention > 0 && row.IsOpenToMembers(): // Cinder would retry each deletion for ever.
+		return fmt.Errorf("%s: cannot be both append-only and open to members, who delete their backups; use two repositories: %w", row.Ref(), cairn.ErrInvalid)
+	case retention > 0 || strings.HasPrefix(row.Values[cairn.SettingLocation], "rest:"):
+		return s.checkRepositoryVersion(row, "a REST server or an append-only repository")
+	}
+	return nil
+}
+
+func (s *settingService) checkRepositoryVersion(row *cairn.Setting, feature string) error {
+	if old := s.cfg.State.View().OutdatedNodeNames(fsm.RepositorySecretsVersion); len(old) > 0 {
+		return fmt.Errorf("%s: %s needs a newer version on %s; upgrade first: %w", row.Ref(), feature, strings.Join(old, ", "), cairn.ErrUpgrade)
+	}
+	return nil
+}
+
+// checkSecretTexts does not quote the secrets, because errors are logged.
+func checkSecretTexts(repository string, secrets ...string) error {
+	for _, secret := range secrets {
 		// Restic trims a password file, so the operator could not use such a password after a disaster.
 		if len(secret) > maxRepositorySecret || strings.ContainsFunc(secret, unicode.IsControl) || secret != strings.TrimSpace(secret) {
-			return fmt.Errorf("repository %s: a password or key must be one line of up to %d bytes, without spaces at its ends: %w", req.GetName(), maxRepositorySecret, cairn.ErrInvalid)
+			return fmt.Errorf("repository %s: a password or key must be one line of up to %d bytes, without spaces at its ends: %w", repository, maxRepositorySecret, cairn.ErrInvalid)
 		}
+	}
+	return nil
+}
+
+func checkRepositorySecrets(req *pb.AddRepositoryRequest) error {
+	if err := checkSecretTexts(req.GetName(), req.GetPassword(), req.GetAccessKeyId(), req.GetSecretAccessKey(), req.GetRestUser(), req.GetRestPassword()); err != nil {
+		return err
+	}
+	if hasLogin := req.GetRestUser() != ""; hasLogin != (req.GetRestPassword() != "") || hasLogin && !strings.HasPrefix(req.GetLocation(), "rest:") {
+		return fmt.Errorf("repository %s: a login needs its user, its password, and a location that starts with rest:: %w", req.GetName(), cairn.ErrInvalid)
 	}
 	hasKey := req.GetAccessKeyId() != ""
 	if hasKey != (req.GetSecretAccessKey() != "") || hasKey && !strings.HasPrefix(req.GetLocation(), "s3:") {
@@ -195,7 +246,7 @@ func checkRepositorySecrets(req *pb.AddRepositoryRequest) error {
 }
 
 // updateRepositorySecrets keeps the sealed bytes if no secret changes, so that nothing is stored.
-func updateRepositorySecrets(key seal.Key, row *cairn.Setting, given seal.RepositorySecrets, generated string) (err error) {
+func updateRepositorySecrets(key seal.Key, row *cairn.Setting, given seal.RepositorySecrets, generated string, isMoved bool) (err error) {
 	var old seal.RepositorySecrets
 	if len(row.SealedSecrets) > 0 {
 		if old, err = key.OpenRepository(row); err != nil {
@@ -205,6 +256,13 @@ func updateRepositorySecrets(key seal.Key, row *cairn.Setting, given seal.Reposi
 	next := seal.RepositorySecrets{
 		ID: cmp.Or(given.ID, old.ID), Password: cmp.Or(given.Password, old.Password, generated),
 		AccessKeyID: cmp.Or(given.AccessKeyID, old.AccessKeyID), SecretAccessKey: cmp.Or(given.SecretAccessKey, old.SecretAccessKey),
+		RESTUser: given.RESTUser, RESTPassword: given.RESTPassword,
+	}
+	if next.RESTUser == "" && !isMoved { // The new server would receive the password of the old one.
+		next.RESTUser, next.RESTPassword = old.RESTUser, old.RESTPassword
+	}
+	if next.ID == old.ID && next.Password != old.OldPassword {
+		next.OldPassword = old.OldPassword
 	}
 	if next != old {
 		row.SealedSecrets, err = key.SealRepository(row.Section, next)

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
 
 	"github.com/cairn-storage/cairn"
@@ -26,7 +27,7 @@ func defaultStateKeep(when string) string {
 func (s *clusterService) PlanStateBackups(ctx context.Context, req *pb.PlanStateBackupsRequest) (_ *pb.PlanStateBackupsResponse, err error) {
 	var plan cairn.BackupPlan
 	switch isNever := req.GetWhen() == cairn.Never; {
-	case isNever && req.GetRepository() == "" && req.GetKeep() == "":
+	case isNever && req.GetRepository() == "" && req.GetKeep() == "" && !req.GetNewPassphrase():
 	case isNever || req.GetWhen() == "" || req.GetRepository() == "":
 		return nil, fmt.Errorf("backups of the state: want a schedule and a repository, or only %q: %w", cairn.Never, cairn.ErrInvalid)
 	default:
@@ -35,10 +36,13 @@ func (s *clusterService) PlanStateBackups(ctx context.Context, req *pb.PlanState
 			return nil, err
 		}
 	}
-	response := &pb.PlanStateBackupsResponse{}
-	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.PlanStateBackups{Plan: plan}))
+	response, command := &pb.PlanStateBackupsResponse{PassphraseChanged: req.GetNewPassphrase()}, &fsm.PlanStateBackups{Plan: plan}
+	if req.GetNewPassphrase() {
+		command.Salt = rand.Text()
+	}
+	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), command))
 	if err == nil && !out.isDryRun && plan.When != "" {
-		response.Passphrase, err = seal.Key(s.cfg.AttachmentKey).StatePassphrase()
+		response.Passphrase, err = seal.Key(s.cfg.AttachmentKey).StatePassphrase(out.view.StateBackups().Salt)
 	}
 	return response, err
 }

@@ -111,7 +111,7 @@ func (r *runner) printAppliedManifestChange(c manifest.Change, response proto.Me
 func (r *runner) sendManifestChange(ctx context.Context, c manifest.Change, dryRun bool) (proto.Message, error) {
 	message := proto.Clone(c.Request).ProtoReflect()
 	message.Set(message.Descriptor().Fields().ByName("mutation"), protoreflect.ValueOfMessage((&pb.Mutation{DryRun: dryRun}).ProtoReflect()))
-	for field, file := range map[protoreflect.Name]string{"password": c.PasswordFile, "secret_access_key": c.SecretKeyFile} {
+	for field, file := range map[protoreflect.Name]string{"password": c.PasswordFile, "secret_access_key": c.SecretKeyFile, "rest_password": c.RESTPasswordFile} {
 		if file == "" {
 			continue
 		}

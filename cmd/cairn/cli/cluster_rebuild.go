@@ -41,7 +41,7 @@ completely restored. Snapshots are lost. If the pools have survived, use cairn c
 
 func isRepositoryLocation(source string) bool {
 	info, err := os.Stat(source) // The caller reports the error when it opens the file.
-	return strings.HasPrefix(source, "s3:") || strings.HasPrefix(source, "sftp:") || err == nil && info.IsDir()
+	return strings.HasPrefix(source, "s3:") || strings.HasPrefix(source, "sftp:") || strings.HasPrefix(source, "rest:") || err == nil && info.IsDir()
 }
 
 // readKeptSecret reads an existing secret from a file, or asks for it once.
@@ -68,12 +68,17 @@ func (a *App) readStateFromRepository(ctx context.Context, o *restoreOptions, lo
 			return nil, nil, err
 		}
 	}
-	r := &backup.Repository{Name: "of the state", Node: o.node, Location: location, Cache: o.cache, Secrets: backup.Secrets{AccessKeyID: o.accessKeyID}}
+	r := &backup.Repository{Name: "of the state", Node: o.node, Location: location, Cache: o.cache, Secrets: backup.Secrets{AccessKeyID: o.accessKeyID, RESTUser: o.restUser}}
 	if err := node.CheckRepositoryLocation(r); err != nil {
 		return nil, nil, err
 	}
 	if o.accessKeyID != "" {
 		if r.Secrets.SecretAccessKey, err = a.readKeptSecret(ctx, o.secretKeyFile, "--secret-key-file", "Secret of the access key"); err != nil {
+			return nil, nil, err
+		}
+	}
+	if o.restUser != "" {
+		if r.Secrets.RESTPassword, err = a.readKeptSecret(ctx, o.restPasswordFile, "--rest-password-file", "Password for the REST server"); err != nil {
 			return nil, nil, err
 		}
 	}
@@ -108,9 +113,11 @@ func (a *App) findState(ctx context.Context, r *backup.Repository, id, passphras
 	for _, warning := range warnings {
 		a.notef("warning: %s", warning)
 	}
-	isForeign := make(map[cairn.ClusterID]bool) // Clusters may share a repository.
+	// Clusters may share a repository, and each may have had several passphrases.
+	isClosed, newestClosed := make(map[[2]string]bool), make(map[cairn.ClusterID]backup.State)
 	for i, s := range states {
-		if isForeign[s.Cluster] || id != "" && s.ID != id {
+		group := [2]string{string(s.Cluster), s.PassphraseID}
+		if isClosed[group] || id != "" && s.ID != id {
 			continue
 		}
 		var state *cluster.Backup
@@ -120,7 +127,10 @@ func (a *App) findState(ctx context.Context, r *backup.Repository, id, passphras
 		}
 		switch {
 		case errors.Is(err, cairn.ErrDenied):
-			isForeign[s.Cluster] = true
+			isClosed[group], newestClosed[s.Cluster] = true, cmp.Or(newestClosed[s.Cluster], s)
+		case err == nil && newestClosed[s.Cluster].ID != "":
+			return nil, preconditionf("the newest state, of %s, has another passphrase; give that one, or to use the state of %s, add: --state %s",
+				newestClosed[s.Cluster].At.UTC().Format(time.RFC3339), s.At.UTC().Format(time.RFC3339), s.ID)
 		case id == "" && schedule.IsFuture(s.At.UnixNano(), time.Now()):
 			return nil, preconditionf("state %s: is dated %s, so a clock is or was wrong, and it may not be the newest; choose one with --state ID from: restic snapshots --tag cairn-state",
 				s.ID, s.At.UTC().Format(time.RFC3339))
@@ -130,7 +140,7 @@ func (a *App) findState(ctx context.Context, r *backup.Repository, id, passphras
 			return state, err
 		}
 	}
-	if len(isForeign) > 0 {
+	if len(isClosed) > 0 {
 		return nil, &messageError{`wrong passphrase: want the one that cairn cluster backup-schedule has printed, which starts with "state-"`, cairn.ErrDenied}
 	}
 	return nil, &messageError{

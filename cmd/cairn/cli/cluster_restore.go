@@ -24,6 +24,7 @@ type restoreOptions struct {
 	setupOptions
 	node, stateID, accessKeyID                  string
 	passphraseFile, passwordFile, secretKeyFile string
+	restUser, restPasswordFile                  string
 	yes, dryRun, isRebuild                      bool
 	cache                                       string // temporary directory for restic
 }
@@ -72,6 +73,8 @@ func (o *restoreOptions) addStateFlags(cmd *cobra.Command) {
 	set.StringVar(&o.passwordFile, "password-file", "", "`FILE` with the repository's password (default: ask for it)")
 	set.StringVar(&o.accessKeyID, "access-key-id", "", "`ID` of the access key for S3")
 	set.StringVar(&o.secretKeyFile, "secret-key-file", "", "`FILE` with the secret of the access key (default: ask for it)")
+	set.StringVar(&o.restUser, "rest-user", "", "`USER` of a REST server")
+	set.StringVar(&o.restPasswordFile, "rest-password-file", "", "`FILE` with the password of that user (default: ask for it)")
 	set.StringVar(&o.stateID, "state", "", "`ID` of the state in the repository (default: the newest)")
 }
 

@@ -25,6 +25,7 @@ machines. WHEN is an interval such as 1h, a crontab expression, or never.
 
 The state contains the cluster's keys, so it is encrypted with a passphrase of its own, which the command prints each
 time. Keep it outside the cluster. Anyone who has it and can read the repository can impersonate every user and node.
+After --new-passphrase, keep the old one too: the states that are already saved still need it.
 
 ` + nodeRootHelp,
 		example: "cairn cluster backup-schedule 1h --to offsite",
@@ -40,6 +41,9 @@ time. Keep it outside the cluster. Anyone who has it and can read the repository
 			})
 			if err != nil {
 				return err
+			}
+			if in.GetNewPassphrase() && !resp.GetPassphraseChanged() {
+				return preconditionf("the passphrase is unchanged, because the server has an earlier release; upgrade first")
 			}
 			text := "the backups of the cluster's state are " + r.verbOrDryRunText("switched off")
 			if in.GetWhen() != cairn.Never {
@@ -58,6 +62,7 @@ time. Keep it outside the cluster. Anyone who has it and can read the repository
 	cmd.Flags().StringVar(&in.Repository, "to", "", "the `REPOSITORY`")
 	cmd.Flags().StringVar(&in.Keep, "keep", "", "the backups to retain, as `RULES` (default: those of 24x1h,14x1d,8x1w that fit WHEN)")
 	addNodeConfigFlag(cmd, &nodeConfig)
+	cmd.Flags().BoolVar(&in.NewPassphrase, "new-passphrase", false, "generate another passphrase for the states that are saved from now on")
 	mustRegisterCompletion(cmd, "to", a.completeFlag(completeSettings(cairn.KindRepository)))
 	return cmd
 }

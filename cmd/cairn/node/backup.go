@@ -46,6 +46,8 @@ func (c *BackupConfig) validate(name string) error {
 	case withPassword.MatchString(c.Repository):
 		// Reject a password in the URL: it would be visible in restic's command line.
 		return fmt.Errorf("backup.%s: repository: has a password in it, which other users of this machine could see; give the server the SSH key or AWS_SECRET_ACCESS_KEY instead: %w", name, cairn.ErrInvalid)
+	case strings.HasPrefix(c.Repository, "rest:"):
+		return fmt.Errorf("backup.%s: repository: a REST server can only be set for the whole cluster; remove the section, and use cairn repository add: %w", name, cairn.ErrInvalid)
 	case !remote && !filepath.IsAbs(c.Repository):
 		return fmt.Errorf("backup.%s: repository: want an absolute path, sftp:USER@HOST:/PATH or s3:https://HOST/BUCKET: %w", name, cairn.ErrInvalid)
 	case !filepath.IsAbs(c.PasswordFile):

@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
+	"github.com/cairn-storage/cairn/rpc/server"
 )
 
 // settingsAPI implements server.Settings.
@@ -94,6 +95,24 @@ func (s settingsAPI) OpenRepository(ctx context.Context, row *cairn.Setting, isN
 	}
 }
 
+var _ server.RepositoryKeys = settingsAPI{}
+
+func (s settingsAPI) AddRepositoryPassword(ctx context.Context, row *cairn.Setting, password string) error {
+	repository, err := s.node.repositories.Describe(row)
+	if err != nil {
+		return err
+	}
+	return repository.AddPassword(ctx, password)
+}
+
+func (s settingsAPI) RemoveOldRepositoryPassword(ctx context.Context, row *cairn.Setting) error {
+	repository, err := s.node.repositories.Describe(row)
+	if err != nil {
+		return err
+	}
+	return repository.RemoveOldPassword(ctx)
+}
+
 func (s settingsAPI) MemberRepository() string {
 	if name, _ := s.node.config.memberRepository(); name != "" { // The configuration is valid.
 		return name
@@ -146,6 +165,11 @@ func (s configService) ReadConfig(context.Context, *peerv1.ReadConfigRequest) (*
 		lister.settings[row.Section] = row
 	}
 	lister.list("", "", reflect.ValueOf(config))
+	for _, row := range n.repositories.Saved() { // A node's file has no such key.
+		if retention := row.Values[cairn.SettingAppendOnly]; retention != "" {
+			lister.values = append(lister.values, &pb.ConfigValue{Key: row.Section + "." + cairn.SettingAppendOnly, Value: retention, Source: "cluster"})
+		}
+	}
 
 	sections, inFile := make(map[string]*peerv1.SectionState), &peerv1.SectionState{State: string(cairn.SettingInFile)}
 	for section, s := range n.settings.States() {

@@ -16,13 +16,8 @@ import (
 // saveStateOnSchedule runs while the node is the leader.
 func (n *Node) saveStateOnSchedule(ctx context.Context) {
 	id, report := n.member.Identity(), n.newLoopResultRecorder(cairn.LoopStateBackup)
-	passphrase, err := seal.Key(id.ClusterKey).StatePassphrase()
-	if err != nil {
-		report(err)
-		return
-	}
 	saver := &statebackup.Saver{
-		Node: id.Node, Cluster: n.member, Passphrase: passphrase, Report: report,
+		Node: id.Node, Cluster: n.member, Passphrase: seal.Key(id.ClusterKey).StatePassphrase, Report: report,
 		Open: func(ctx context.Context, name string) (statebackup.Repository, error) {
 			return n.backups.Store.OpenOwned(ctx, name)
 		},

@@ -34,6 +34,8 @@ type repository struct {
 	source
 	name, location                           string
 	passwordFile, accessKeyID, secretKeyFile string
+	restUser, restPasswordFile               string
+	appendOnly                               string // "" if not declared, and "off" for an existing repository that is not
 	members                                  *bool
 }
 
@@ -87,13 +89,19 @@ func (p *parser) parseProtocol(n *yaml.Node) {
 func (p *parser) parseRepository(n *yaml.Node) {
 	r := &repository{}
 	r.source = p.decodeObject(n, "repository", map[string]field{
-		"name":            p.resourceNameDecoder("repository", &r.name),
-		"location":        p.nonEmptyTextDecoder(&r.location),
-		"password_file":   p.pathDecoder(&r.passwordFile),
-		"access_key_id":   p.nonEmptyTextDecoder(&r.accessKeyID),
-		"secret_key_file": p.pathDecoder(&r.secretKeyFile),
-		"members":         p.boolDecoder(&r.members),
+		"name":               p.resourceNameDecoder("repository", &r.name),
+		"location":           p.nonEmptyTextDecoder(&r.location),
+		"password_file":      p.pathDecoder(&r.passwordFile),
+		"access_key_id":      p.nonEmptyTextDecoder(&r.accessKeyID),
+		"secret_key_file":    p.pathDecoder(&r.secretKeyFile),
+		"rest_user":          p.nonEmptyTextDecoder(&r.restUser),
+		"rest_password_file": p.pathDecoder(&r.restPasswordFile),
+		"members":            p.boolDecoder(&r.members),
+		"append_only":        p.nonEmptyTextDecoder(&r.appendOnly),
 	}, "name", "location")
+	if (r.restUser == "") != (r.restPasswordFile == "") {
+		p.failf(r.Position, "repository/%s: rest_user and rest_password_file need each other", r.name)
+	}
 	if (r.accessKeyID == "") != (r.secretKeyFile == "") {
 		p.failf(r.Position, "repository/%s: access_key_id and secret_key_file need each other", r.name)
 	}
@@ -120,6 +128,7 @@ func (m *Manifest) addClusterFromListing(l Listing) {
 		case live.GetKind() == string(cairn.KindRepository):
 			m.repositories = append(m.repositories, &repository{
 				name: live.GetName(), location: values[cairn.SettingLocation], members: new(values[cairn.SettingMembers] == "true"),
+				appendOnly: cmp.Or(values[cairn.SettingAppendOnly], "off"),
 			})
 		}
 	}
@@ -163,6 +172,9 @@ func (r *repository) toYAML() *yaml.Node {
 	m.addString("location", r.location)
 	if *r.members {
 		m.addUnquoted("members", "true")
+	}
+	if r.appendOnly != "off" {
+		m.addString("append_only", r.appendOnly)
 	}
 	return m.Node
 }
@@ -231,18 +243,21 @@ func formatProtocolValues(values map[string]string) string {
 // plan cannot compare them.
 func (p *planner) planRepository(want, have *repository, isPending bool) {
 	s := &objectPlanner{planner: p, ref: "repository/" + want.name, isPending: isPending}
-	request := &pb.AddRepositoryRequest{Name: want.name, Location: want.location, Members: want.members}
+	request := &pb.AddRepositoryRequest{Name: want.name, Location: want.location, Members: want.members, AppendOnly: want.appendOnly}
 	switch {
 	case have == nil && want.passwordFile == "":
 		// A generated password would have to be printed, and the output of apply is often logged.
 		p.recordError(want.invalidf("%s: does not exist, and password_file is missing; name a file with the password that encrypts its backups", s.ref))
 	case have == nil:
-		request.AccessKeyId = want.accessKeyID
+		request.AccessKeyId, request.RestUser = want.accessKeyID, want.restUser
 		s.addChange(want.Position, stageCluster, Create, request, "add (%s)", want.location)
 		p.lastChange().PasswordFile, p.lastChange().SecretKeyFile = want.passwordFile, want.secretKeyFile
+		p.lastChange().RESTPasswordFile = want.restPasswordFile
 	case want.location != have.location:
 		p.recordError(want.keyPosition("location").preconditionf("%s: is at %s, which apply does not change; declare a repository with a new name, or see --relocate in: cairn repository add --help", s.ref, have.location))
 	case valueIfChanged(want.members, have.members) != nil:
 		s.addChange(want.keyPosition("members"), stageCluster, Update, request, "members %t -> %t", *have.members, *want.members)
+	case want.appendOnly != "" && want.appendOnly != have.appendOnly:
+		s.addChange(want.keyPosition("append_only"), stageCluster, Update, request, "append_only %s -> %s", have.appendOnly, want.appendOnly)
 	}
 }

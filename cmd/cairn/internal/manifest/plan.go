@@ -56,6 +56,8 @@ type Change struct {
 	PasswordFile string
 	// SecretKeyFile is like PasswordFile, for the secret of a repository's access key.
 	SecretKeyFile string
+	// RESTPasswordFile is like PasswordFile, for the login of a repository's REST server.
+	RESTPasswordFile string
 	// dependsOn lists the dry-run errors that earlier changes of the plan may resolve.
 	dependsOn []error
 }

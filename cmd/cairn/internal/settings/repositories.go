@@ -45,7 +45,10 @@ type Repositories struct {
 func (s *Repositories) Describe(row *cairn.Setting) (backup.Repository, error) {
 	name, _ := row.Repository()
 	secrets, err := s.Key.OpenRepository(row)
-	return backup.Repository{Name: name, Node: s.NodeName, Location: row.Values[cairn.SettingLocation], Secrets: backup.Secrets(secrets), Cache: s.Cache}, err
+	retention, retentionErr := row.AppendOnly()
+	return backup.Repository{
+		Name: name, Node: s.NodeName, Location: row.Values[cairn.SettingLocation], Secrets: backup.Secrets(secrets), Cache: s.Cache, AppendOnly: retention,
+	}, errors.Join(err, retentionErr)
 }
 
 // Accepted returns the repositories that this node has accepted, by name.
@@ -188,12 +191,13 @@ func repositoryRoots() []string { return []string{"/mnt", "/media", "/srv", "/va
 // The errors do not quote the location, because it may contain a password.
 func CheckLocation(name, location string) error {
 	const host = `(\w[\w.-]*|\[[0-9a-fA-F:]+\])`
-	remote := regexp.MustCompile(`^(sftp:(\w[\w.-]*@)?` + host + `:[\w/][^@]*|sftp://(\w[\w.-]*@)?` + host + `(:\d+)?/[^@]+|s3:(https?://)?` + host + `(:\d+)?/[^@]+)$`)
+	remote := regexp.MustCompile(`^(sftp:(\w[\w.-]*@)?` + host + `:[\w/][^@]*|sftp://(\w[\w.-]*@)?` + host + `(:\d+)?/[^@]+|s3:(https?://)?` + host + `(:\d+)?/[^@]+|` +
+		`rest:https?://` + host + `(:\d+)?(/[\w./~-]*)?)$`)
 	switch {
 	case remote.MatchString(location):
 		return nil
 	case !filepath.IsAbs(location):
-		return fmt.Errorf("repository %s: location: want s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH or an absolute path, without a password: %w", name, cairn.ErrInvalid)
+		return fmt.Errorf("repository %s: location: want s3:https://HOST/BUCKET, rest:https://HOST/PATH, sftp:USER@HOST:/PATH or an absolute path, without a password: %w", name, cairn.ErrInvalid)
 	case !slices.ContainsFunc(repositoryRoots(), func(root string) bool { return isBelow(location, root) }):
 		return fmt.Errorf("repository %s: location: a directory must be below one of %s: %w", name, strings.Join(repositoryRoots(), ", "), cairn.ErrInvalid)
 	}

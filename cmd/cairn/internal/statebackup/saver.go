@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -48,7 +49,7 @@ type Cluster interface {
 
 // Repository stores states.
 type Repository interface {
-	SaveState(context.Context, cairn.ClusterID, []byte) error
+	SaveStateAs(context.Context, backup.State, []byte) error
 	ListStates(context.Context) (_ []backup.State, warnings []string, _ error)
 	ForgetStates(context.Context, []backup.State) error
 }
@@ -57,7 +58,7 @@ type Repository interface {
 type Saver struct {
 	Node       cairn.NodeID
 	Cluster    Cluster
-	Passphrase string
+	Passphrase func(salt string) (string, error)
 	Open       func(ctx context.Context, name string) (Repository, error)
 	Report     func(error) // receives the result of each attempt
 
@@ -165,11 +166,15 @@ func (s *Saver) save(ctx context.Context, state cairn.StateBackups, keep schedul
 	}
 	// The recorded time precedes that of this state in the repository, and follows that of the previous one.
 	meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(s.Node)}
-	data, err := s.encryptState()
+	data, err := s.encryptState(state.Salt)
 	if err != nil {
 		return fmt.Errorf("state: %w", err)
 	}
-	if err := repository.SaveState(ctx, view.Cluster().ID, data); err != nil {
+	saved := backup.State{Cluster: view.Cluster().ID}
+	if state.Salt != "" {
+		saved.PassphraseID = fmt.Sprintf("%.8x", sha256.Sum256([]byte(state.Salt)))
+	}
+	if err := repository.SaveStateAs(ctx, saved, data); err != nil {
 		return err
 	}
 	result, err := s.Cluster.Apply(ctx, meta, &fsm.RecordStateBackup{RequestedAt: state.RequestedAt})
@@ -179,8 +184,12 @@ func (s *Saver) save(ctx context.Context, state cairn.StateBackups, keep schedul
 	return s.expire(ctx, repository, view, keep)
 }
 
-func (s *Saver) encryptState() ([]byte, error) {
-	recipient, err := age.NewScryptRecipient(s.Passphrase)
+func (s *Saver) encryptState(salt string) ([]byte, error) {
+	passphrase, err := s.Passphrase(salt)
+	if err != nil {
+		return nil, err
+	}
+	recipient, err := age.NewScryptRecipient(passphrase)
 	if err != nil {
 		return nil, err
 	}
@@ -191,6 +200,9 @@ func (s *Saver) encryptState() ([]byte, error) {
 		return nil, err
 	}
 	err = errors.Join(s.Cluster.WriteBackup(out), out.Close())
+	if err == nil && s.Cluster.View().StateBackups().Salt != salt { // The old passphrase would reveal the new one.
+		return nil, fmt.Errorf("its passphrase has just changed: %w", cairn.ErrBusy)
+	}
 	return sealed.Bytes(), err
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/backup"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
 )
 
 // fixture is a leader and a repository in memory, because restic cannot run in virtual time.
@@ -34,9 +35,9 @@ func (f *fixture) WriteBackup(out io.Writer) error {
 	return err
 }
 
-func (f *fixture) SaveState(_ context.Context, cluster cairn.ClusterID, _ []byte) error {
+func (f *fixture) SaveStateAs(_ context.Context, state backup.State, _ []byte) error {
 	if f.failure == nil {
-		f.states = append(f.states, backup.State{ID: time.Now().UTC().Format(time.DateTime), At: time.Now(), Cluster: cluster})
+		f.states = append(f.states, backup.State{ID: time.Now().UTC().Format(time.DateTime), At: time.Now(), Cluster: state.Cluster})
 	}
 	return f.failure
 }
@@ -90,7 +91,7 @@ func TestSaver(t *testing.T) {
 				<-time.After(test.before)
 				ctx, cancel := context.WithTimeout(t.Context(), test.duration)
 				defer cancel()
-				saver := &Saver{Cluster: f, Passphrase: "secret", Open: func(context.Context, string) (Repository, error) { return f, nil }, Report: func(err error) {
+				saver := &Saver{Cluster: f, Passphrase: seal.Key("secret").StatePassphrase, Open: func(context.Context, string) (Repository, error) { return f, nil }, Report: func(err error) {
 					if ctx.Err() == nil {
 						f.reported = err
 					}

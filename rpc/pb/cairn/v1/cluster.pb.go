@@ -381,7 +381,9 @@ type PlanStateBackupsRequest struct {
 	// An interval such as 1h, a crontab expression, or "never".
 	When string `protobuf:"bytes,3,opt,name=when,proto3" json:"when,omitempty"`
 	// The backups to retain. The default is 24x1h,14x1d,8x1w.
-	Keep          string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
+	Keep string `protobuf:"bytes,4,opt,name=keep,proto3" json:"keep,omitempty"`
+	// Generates another passphrase. The states that are already saved keep the old one.
+	NewPassphrase bool `protobuf:"varint,5,opt,name=new_passphrase,json=newPassphrase,proto3" json:"new_passphrase,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,13 +446,22 @@ func (x *PlanStateBackupsRequest) GetKeep() string {
 	return ""
 }
 
+func (x *PlanStateBackupsRequest) GetNewPassphrase() bool {
+	if x != nil {
+		return x.NewPassphrase
+	}
+	return false
+}
+
 // PlanStateBackupsResponse holds the secret of the backups.
 type PlanStateBackupsResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Passphrase that encrypts the state. It never changes. It is empty for "never" and in a dry run.
-	Passphrase    string `protobuf:"bytes,1,opt,name=passphrase,proto3" json:"passphrase,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// Passphrase that encrypts the state. It is empty for "never" and in a dry run.
+	Passphrase string `protobuf:"bytes,1,opt,name=passphrase,proto3" json:"passphrase,omitempty"`
+	// True if the server has followed new_passphrase, which earlier releases ignore.
+	PassphraseChanged bool `protobuf:"varint,2,opt,name=passphrase_changed,json=passphraseChanged,proto3" json:"passphrase_changed,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *PlanStateBackupsResponse) Reset() {
@@ -488,6 +499,13 @@ func (x *PlanStateBackupsResponse) GetPassphrase() string {
 		return x.Passphrase
 	}
 	return ""
+}
+
+func (x *PlanStateBackupsResponse) GetPassphraseChanged() bool {
+	if x != nil {
+		return x.PassphraseChanged
+	}
+	return false
 }
 
 // ConfirmRestoreRequest confirms that no other cluster uses the repositories.
@@ -6837,18 +6855,20 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04keep\x18\x03 \x01(\tR\x04keep\x12\x19\n" +
 	"\bsaved_at\x18\x04 \x01(\tR\asavedAt\x12\x1d\n" +
 	"\n" +
-	"lacks_keys\x18\x05 \x01(\bR\tlacksKeys\"\x91\x01\n" +
+	"lacks_keys\x18\x05 \x01(\bR\tlacksKeys\"\xb8\x01\n" +
 	"\x17PlanStateBackupsRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x1e\n" +
 	"\n" +
 	"repository\x18\x02 \x01(\tR\n" +
 	"repository\x12\x12\n" +
 	"\x04when\x18\x03 \x01(\tR\x04when\x12\x12\n" +
-	"\x04keep\x18\x04 \x01(\tR\x04keep\"?\n" +
+	"\x04keep\x18\x04 \x01(\tR\x04keep\x12%\n" +
+	"\x0enew_passphrase\x18\x05 \x01(\bR\rnewPassphrase\"n\n" +
 	"\x18PlanStateBackupsResponse\x12#\n" +
 	"\n" +
 	"passphrase\x18\x01 \x01(\tB\x03\x80\x01\x01R\n" +
-	"passphrase\"G\n" +
+	"passphrase\x12-\n" +
+	"\x12passphrase_changed\x18\x02 \x01(\bR\x11passphraseChanged\"G\n" +
 	"\x15ConfirmRestoreRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\"\x18\n" +
 	"\x16ConfirmRestoreResponse\"a\n" +

@@ -29,7 +29,7 @@ type Setting struct {
 	// Name of the protocol or repository.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
 	// The cluster's values, by their keys in a configuration file. Those of a repository are
-	// "repository", which is its location, and "members".
+	// "repository", which is its location, "members" and "append_only".
 	Values map[string]string `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Time of the last change (RFC 3339). It is empty if only the files of nodes have the section.
 	UpdatedAt string `protobuf:"bytes,4,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
@@ -389,8 +389,8 @@ type AddRepositoryRequest struct {
 	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
 	// Name by which backups and schedules refer to the repository.
 	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
-	// s3:https://HOST/BUCKET, sftp:USER@HOST:/PATH, or a directory that all nodes have mounted below
-	// /mnt, /media, /srv or /var/backups.
+	// s3:https://HOST/BUCKET, rest:https://HOST/PATH, sftp:USER@HOST:/PATH, or a directory that all
+	// nodes have mounted below /mnt, /media, /srv or /var/backups.
 	Location string `protobuf:"bytes,3,opt,name=location,proto3" json:"location,omitempty"`
 	// Password that encrypts the backups. If there is none, the cluster generates one.
 	Password string `protobuf:"bytes,4,opt,name=password,proto3" json:"password,omitempty"`
@@ -402,7 +402,15 @@ type AddRepositoryRequest struct {
 	// can be open to members.
 	Members *bool `protobuf:"varint,7,opt,name=members,proto3,oneof" json:"members,omitempty"`
 	// Allows a repository that was added before to get another location.
-	Relocate      bool `protobuf:"varint,8,opt,name=relocate,proto3" json:"relocate,omitempty"`
+	Relocate bool `protobuf:"varint,8,opt,name=relocate,proto3" json:"relocate,omitempty"`
+	// A duration from 1d to 3650d marks the repository as append-only: the cluster deletes nothing
+	// there, and another machine retains each backup for at least that time. "off" removes the mark,
+	// and an empty value keeps it.
+	AppendOnly string `protobuf:"bytes,9,opt,name=append_only,json=appendOnly,proto3" json:"append_only,omitempty"`
+	// User of a REST server. A new location needs the login again.
+	RestUser string `protobuf:"bytes,10,opt,name=rest_user,json=restUser,proto3" json:"rest_user,omitempty"`
+	// Password of that user.
+	RestPassword  string `protobuf:"bytes,11,opt,name=rest_password,json=restPassword,proto3" json:"rest_password,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -493,6 +501,27 @@ func (x *AddRepositoryRequest) GetRelocate() bool {
 	return false
 }
 
+func (x *AddRepositoryRequest) GetAppendOnly() string {
+	if x != nil {
+		return x.AppendOnly
+	}
+	return ""
+}
+
+func (x *AddRepositoryRequest) GetRestUser() string {
+	if x != nil {
+		return x.RestUser
+	}
+	return ""
+}
+
+func (x *AddRepositoryRequest) GetRestPassword() string {
+	if x != nil {
+		return x.RestPassword
+	}
+	return ""
+}
+
 // AddRepositoryResponse holds the setting.
 type AddRepositoryResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -549,6 +578,116 @@ func (x *AddRepositoryResponse) GetPassword() string {
 	return ""
 }
 
+// ChangeRepositoryPasswordRequest has the new password of a repository.
+type ChangeRepositoryPasswordRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag. A dry run does not contact the repository.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name of a repository that is set for the cluster.
+	Name string `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	// The new password, of at most 1024 bytes.
+	Password      string `protobuf:"bytes,3,opt,name=password,proto3" json:"password,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeRepositoryPasswordRequest) Reset() {
+	*x = ChangeRepositoryPasswordRequest{}
+	mi := &file_cairn_v1_setting_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeRepositoryPasswordRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeRepositoryPasswordRequest) ProtoMessage() {}
+
+func (x *ChangeRepositoryPasswordRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_setting_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeRepositoryPasswordRequest.ProtoReflect.Descriptor instead.
+func (*ChangeRepositoryPasswordRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *ChangeRepositoryPasswordRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *ChangeRepositoryPasswordRequest) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *ChangeRepositoryPasswordRequest) GetPassword() string {
+	if x != nil {
+		return x.Password
+	}
+	return ""
+}
+
+// ChangeRepositoryPasswordResponse holds the setting.
+type ChangeRepositoryPasswordResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The repository. If it is append-only, the old password still opens it.
+	Setting       *Setting `protobuf:"bytes,1,opt,name=setting,proto3" json:"setting,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ChangeRepositoryPasswordResponse) Reset() {
+	*x = ChangeRepositoryPasswordResponse{}
+	mi := &file_cairn_v1_setting_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ChangeRepositoryPasswordResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ChangeRepositoryPasswordResponse) ProtoMessage() {}
+
+func (x *ChangeRepositoryPasswordResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_setting_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ChangeRepositoryPasswordResponse.ProtoReflect.Descriptor instead.
+func (*ChangeRepositoryPasswordResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *ChangeRepositoryPasswordResponse) GetSetting() *Setting {
+	if x != nil {
+		return x.Setting
+	}
+	return nil
+}
+
 // RemoveRepositoryRequest names a repository.
 type RemoveRepositoryRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -562,7 +701,7 @@ type RemoveRepositoryRequest struct {
 
 func (x *RemoveRepositoryRequest) Reset() {
 	*x = RemoveRepositoryRequest{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[8]
+	mi := &file_cairn_v1_setting_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -574,7 +713,7 @@ func (x *RemoveRepositoryRequest) String() string {
 func (*RemoveRepositoryRequest) ProtoMessage() {}
 
 func (x *RemoveRepositoryRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[8]
+	mi := &file_cairn_v1_setting_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -587,7 +726,7 @@ func (x *RemoveRepositoryRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRepositoryRequest.ProtoReflect.Descriptor instead.
 func (*RemoveRepositoryRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{8}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RemoveRepositoryRequest) GetMutation() *Mutation {
@@ -613,7 +752,7 @@ type RemoveRepositoryResponse struct {
 
 func (x *RemoveRepositoryResponse) Reset() {
 	*x = RemoveRepositoryResponse{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[9]
+	mi := &file_cairn_v1_setting_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -625,7 +764,7 @@ func (x *RemoveRepositoryResponse) String() string {
 func (*RemoveRepositoryResponse) ProtoMessage() {}
 
 func (x *RemoveRepositoryResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[9]
+	mi := &file_cairn_v1_setting_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -638,7 +777,7 @@ func (x *RemoveRepositoryResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemoveRepositoryResponse.ProtoReflect.Descriptor instead.
 func (*RemoveRepositoryResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{9}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{11}
 }
 
 // ListSettingsRequest has the options of the read.
@@ -652,7 +791,7 @@ type ListSettingsRequest struct {
 
 func (x *ListSettingsRequest) Reset() {
 	*x = ListSettingsRequest{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[10]
+	mi := &file_cairn_v1_setting_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -664,7 +803,7 @@ func (x *ListSettingsRequest) String() string {
 func (*ListSettingsRequest) ProtoMessage() {}
 
 func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[10]
+	mi := &file_cairn_v1_setting_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -677,7 +816,7 @@ func (x *ListSettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsRequest.ProtoReflect.Descriptor instead.
 func (*ListSettingsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{10}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListSettingsRequest) GetRead() *Read {
@@ -698,7 +837,7 @@ type ListSettingsResponse struct {
 
 func (x *ListSettingsResponse) Reset() {
 	*x = ListSettingsResponse{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[11]
+	mi := &file_cairn_v1_setting_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -710,7 +849,7 @@ func (x *ListSettingsResponse) String() string {
 func (*ListSettingsResponse) ProtoMessage() {}
 
 func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[11]
+	mi := &file_cairn_v1_setting_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -723,7 +862,7 @@ func (x *ListSettingsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListSettingsResponse.ProtoReflect.Descriptor instead.
 func (*ListSettingsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{11}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *ListSettingsResponse) GetSettings() []*Setting {
@@ -746,7 +885,7 @@ type GetNodeConfigRequest struct {
 
 func (x *GetNodeConfigRequest) Reset() {
 	*x = GetNodeConfigRequest{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[12]
+	mi := &file_cairn_v1_setting_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -758,7 +897,7 @@ func (x *GetNodeConfigRequest) String() string {
 func (*GetNodeConfigRequest) ProtoMessage() {}
 
 func (x *GetNodeConfigRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[12]
+	mi := &file_cairn_v1_setting_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -771,7 +910,7 @@ func (x *GetNodeConfigRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeConfigRequest.ProtoReflect.Descriptor instead.
 func (*GetNodeConfigRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{12}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *GetNodeConfigRequest) GetNode() string {
@@ -801,7 +940,7 @@ type GetNodeConfigResponse struct {
 
 func (x *GetNodeConfigResponse) Reset() {
 	*x = GetNodeConfigResponse{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[13]
+	mi := &file_cairn_v1_setting_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -813,7 +952,7 @@ func (x *GetNodeConfigResponse) String() string {
 func (*GetNodeConfigResponse) ProtoMessage() {}
 
 func (x *GetNodeConfigResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[13]
+	mi := &file_cairn_v1_setting_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -826,7 +965,7 @@ func (x *GetNodeConfigResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetNodeConfigResponse.ProtoReflect.Descriptor instead.
 func (*GetNodeConfigResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{13}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *GetNodeConfigResponse) GetNode() string {
@@ -858,7 +997,7 @@ type ConfigValue struct {
 
 func (x *ConfigValue) Reset() {
 	*x = ConfigValue{}
-	mi := &file_cairn_v1_setting_proto_msgTypes[14]
+	mi := &file_cairn_v1_setting_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -870,7 +1009,7 @@ func (x *ConfigValue) String() string {
 func (*ConfigValue) ProtoMessage() {}
 
 func (x *ConfigValue) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_setting_proto_msgTypes[14]
+	mi := &file_cairn_v1_setting_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -883,7 +1022,7 @@ func (x *ConfigValue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ConfigValue.ProtoReflect.Descriptor instead.
 func (*ConfigValue) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{14}
+	return file_cairn_v1_setting_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ConfigValue) GetKey() string {
@@ -939,7 +1078,7 @@ const file_cairn_v1_setting_proto_rawDesc = "" +
 	"\x16DisableProtocolRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x19\n" +
-	"\x17DisableProtocolResponse\"\xb8\x02\n" +
+	"\x17DisableProtocolResponse\"\xa5\x03\n" +
 	"\x14AddRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1a\n" +
@@ -948,12 +1087,23 @@ const file_cairn_v1_setting_proto_rawDesc = "" +
 	"\raccess_key_id\x18\x05 \x01(\tB\x03\x80\x01\x01R\vaccessKeyId\x12/\n" +
 	"\x11secret_access_key\x18\x06 \x01(\tB\x03\x80\x01\x01R\x0fsecretAccessKey\x12\x1d\n" +
 	"\amembers\x18\a \x01(\bH\x00R\amembers\x88\x01\x01\x12\x1a\n" +
-	"\brelocate\x18\b \x01(\bR\brelocateB\n" +
+	"\brelocate\x18\b \x01(\bR\brelocate\x12\x1f\n" +
+	"\vappend_only\x18\t \x01(\tR\n" +
+	"appendOnly\x12 \n" +
+	"\trest_user\x18\n" +
+	" \x01(\tB\x03\x80\x01\x01R\brestUser\x12(\n" +
+	"\rrest_password\x18\v \x01(\tB\x03\x80\x01\x01R\frestPasswordB\n" +
 	"\n" +
 	"\b_members\"e\n" +
 	"\x15AddRepositoryResponse\x12+\n" +
 	"\asetting\x18\x01 \x01(\v2\x11.cairn.v1.SettingR\asetting\x12\x1f\n" +
-	"\bpassword\x18\x02 \x01(\tB\x03\x80\x01\x01R\bpassword\"]\n" +
+	"\bpassword\x18\x02 \x01(\tB\x03\x80\x01\x01R\bpassword\"\x86\x01\n" +
+	"\x1fChangeRepositoryPasswordRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x1f\n" +
+	"\bpassword\x18\x03 \x01(\tB\x03\x80\x01\x01R\bpassword\"O\n" +
+	" ChangeRepositoryPasswordResponse\x12+\n" +
+	"\asetting\x18\x01 \x01(\v2\x11.cairn.v1.SettingR\asetting\"]\n" +
 	"\x17RemoveRepositoryRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\"\x1a\n" +
@@ -971,11 +1121,12 @@ const file_cairn_v1_setting_proto_rawDesc = "" +
 	"\vConfigValue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x16\n" +
-	"\x06source\x18\x03 \x01(\tR\x06source2\x8b\x04\n" +
+	"\x06source\x18\x03 \x01(\tR\x06source2\xfe\x04\n" +
 	"\x0eSettingService\x12S\n" +
 	"\x0eEnableProtocol\x12\x1f.cairn.v1.EnableProtocolRequest\x1a .cairn.v1.EnableProtocolResponse\x12V\n" +
 	"\x0fDisableProtocol\x12 .cairn.v1.DisableProtocolRequest\x1a!.cairn.v1.DisableProtocolResponse\x12P\n" +
-	"\rAddRepository\x12\x1e.cairn.v1.AddRepositoryRequest\x1a\x1f.cairn.v1.AddRepositoryResponse\x12Y\n" +
+	"\rAddRepository\x12\x1e.cairn.v1.AddRepositoryRequest\x1a\x1f.cairn.v1.AddRepositoryResponse\x12q\n" +
+	"\x18ChangeRepositoryPassword\x12).cairn.v1.ChangeRepositoryPasswordRequest\x1a*.cairn.v1.ChangeRepositoryPasswordResponse\x12Y\n" +
 	"\x10RemoveRepository\x12!.cairn.v1.RemoveRepositoryRequest\x1a\".cairn.v1.RemoveRepositoryResponse\x12M\n" +
 	"\fListSettings\x12\x1d.cairn.v1.ListSettingsRequest\x1a\x1e.cairn.v1.ListSettingsResponse\x12P\n" +
 	"\rGetNodeConfig\x12\x1e.cairn.v1.GetNodeConfigRequest\x1a\x1f.cairn.v1.GetNodeConfigResponseB8Z6github.com/cairn-storage/cairn/rpc/pb/cairn/v1;cairnv1b\x06proto3"
@@ -992,59 +1143,65 @@ func file_cairn_v1_setting_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_setting_proto_rawDescData
 }
 
-var file_cairn_v1_setting_proto_msgTypes = make([]protoimpl.MessageInfo, 17)
+var file_cairn_v1_setting_proto_msgTypes = make([]protoimpl.MessageInfo, 19)
 var file_cairn_v1_setting_proto_goTypes = []any{
-	(*Setting)(nil),                  // 0: cairn.v1.Setting
-	(*SettingState)(nil),             // 1: cairn.v1.SettingState
-	(*EnableProtocolRequest)(nil),    // 2: cairn.v1.EnableProtocolRequest
-	(*EnableProtocolResponse)(nil),   // 3: cairn.v1.EnableProtocolResponse
-	(*DisableProtocolRequest)(nil),   // 4: cairn.v1.DisableProtocolRequest
-	(*DisableProtocolResponse)(nil),  // 5: cairn.v1.DisableProtocolResponse
-	(*AddRepositoryRequest)(nil),     // 6: cairn.v1.AddRepositoryRequest
-	(*AddRepositoryResponse)(nil),    // 7: cairn.v1.AddRepositoryResponse
-	(*RemoveRepositoryRequest)(nil),  // 8: cairn.v1.RemoveRepositoryRequest
-	(*RemoveRepositoryResponse)(nil), // 9: cairn.v1.RemoveRepositoryResponse
-	(*ListSettingsRequest)(nil),      // 10: cairn.v1.ListSettingsRequest
-	(*ListSettingsResponse)(nil),     // 11: cairn.v1.ListSettingsResponse
-	(*GetNodeConfigRequest)(nil),     // 12: cairn.v1.GetNodeConfigRequest
-	(*GetNodeConfigResponse)(nil),    // 13: cairn.v1.GetNodeConfigResponse
-	(*ConfigValue)(nil),              // 14: cairn.v1.ConfigValue
-	nil,                              // 15: cairn.v1.Setting.ValuesEntry
-	nil,                              // 16: cairn.v1.EnableProtocolRequest.ValuesEntry
-	(*Mutation)(nil),                 // 17: cairn.v1.Mutation
-	(*Read)(nil),                     // 18: cairn.v1.Read
+	(*Setting)(nil),                          // 0: cairn.v1.Setting
+	(*SettingState)(nil),                     // 1: cairn.v1.SettingState
+	(*EnableProtocolRequest)(nil),            // 2: cairn.v1.EnableProtocolRequest
+	(*EnableProtocolResponse)(nil),           // 3: cairn.v1.EnableProtocolResponse
+	(*DisableProtocolRequest)(nil),           // 4: cairn.v1.DisableProtocolRequest
+	(*DisableProtocolResponse)(nil),          // 5: cairn.v1.DisableProtocolResponse
+	(*AddRepositoryRequest)(nil),             // 6: cairn.v1.AddRepositoryRequest
+	(*AddRepositoryResponse)(nil),            // 7: cairn.v1.AddRepositoryResponse
+	(*ChangeRepositoryPasswordRequest)(nil),  // 8: cairn.v1.ChangeRepositoryPasswordRequest
+	(*ChangeRepositoryPasswordResponse)(nil), // 9: cairn.v1.ChangeRepositoryPasswordResponse
+	(*RemoveRepositoryRequest)(nil),          // 10: cairn.v1.RemoveRepositoryRequest
+	(*RemoveRepositoryResponse)(nil),         // 11: cairn.v1.RemoveRepositoryResponse
+	(*ListSettingsRequest)(nil),              // 12: cairn.v1.ListSettingsRequest
+	(*ListSettingsResponse)(nil),             // 13: cairn.v1.ListSettingsResponse
+	(*GetNodeConfigRequest)(nil),             // 14: cairn.v1.GetNodeConfigRequest
+	(*GetNodeConfigResponse)(nil),            // 15: cairn.v1.GetNodeConfigResponse
+	(*ConfigValue)(nil),                      // 16: cairn.v1.ConfigValue
+	nil,                                      // 17: cairn.v1.Setting.ValuesEntry
+	nil,                                      // 18: cairn.v1.EnableProtocolRequest.ValuesEntry
+	(*Mutation)(nil),                         // 19: cairn.v1.Mutation
+	(*Read)(nil),                             // 20: cairn.v1.Read
 }
 var file_cairn_v1_setting_proto_depIdxs = []int32{
-	15, // 0: cairn.v1.Setting.values:type_name -> cairn.v1.Setting.ValuesEntry
+	17, // 0: cairn.v1.Setting.values:type_name -> cairn.v1.Setting.ValuesEntry
 	1,  // 1: cairn.v1.Setting.nodes:type_name -> cairn.v1.SettingState
-	17, // 2: cairn.v1.EnableProtocolRequest.mutation:type_name -> cairn.v1.Mutation
-	16, // 3: cairn.v1.EnableProtocolRequest.values:type_name -> cairn.v1.EnableProtocolRequest.ValuesEntry
+	19, // 2: cairn.v1.EnableProtocolRequest.mutation:type_name -> cairn.v1.Mutation
+	18, // 3: cairn.v1.EnableProtocolRequest.values:type_name -> cairn.v1.EnableProtocolRequest.ValuesEntry
 	0,  // 4: cairn.v1.EnableProtocolResponse.setting:type_name -> cairn.v1.Setting
-	17, // 5: cairn.v1.DisableProtocolRequest.mutation:type_name -> cairn.v1.Mutation
-	17, // 6: cairn.v1.AddRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 5: cairn.v1.DisableProtocolRequest.mutation:type_name -> cairn.v1.Mutation
+	19, // 6: cairn.v1.AddRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 7: cairn.v1.AddRepositoryResponse.setting:type_name -> cairn.v1.Setting
-	17, // 8: cairn.v1.RemoveRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
-	18, // 9: cairn.v1.ListSettingsRequest.read:type_name -> cairn.v1.Read
-	0,  // 10: cairn.v1.ListSettingsResponse.settings:type_name -> cairn.v1.Setting
-	18, // 11: cairn.v1.GetNodeConfigRequest.read:type_name -> cairn.v1.Read
-	14, // 12: cairn.v1.GetNodeConfigResponse.values:type_name -> cairn.v1.ConfigValue
-	2,  // 13: cairn.v1.SettingService.EnableProtocol:input_type -> cairn.v1.EnableProtocolRequest
-	4,  // 14: cairn.v1.SettingService.DisableProtocol:input_type -> cairn.v1.DisableProtocolRequest
-	6,  // 15: cairn.v1.SettingService.AddRepository:input_type -> cairn.v1.AddRepositoryRequest
-	8,  // 16: cairn.v1.SettingService.RemoveRepository:input_type -> cairn.v1.RemoveRepositoryRequest
-	10, // 17: cairn.v1.SettingService.ListSettings:input_type -> cairn.v1.ListSettingsRequest
-	12, // 18: cairn.v1.SettingService.GetNodeConfig:input_type -> cairn.v1.GetNodeConfigRequest
-	3,  // 19: cairn.v1.SettingService.EnableProtocol:output_type -> cairn.v1.EnableProtocolResponse
-	5,  // 20: cairn.v1.SettingService.DisableProtocol:output_type -> cairn.v1.DisableProtocolResponse
-	7,  // 21: cairn.v1.SettingService.AddRepository:output_type -> cairn.v1.AddRepositoryResponse
-	9,  // 22: cairn.v1.SettingService.RemoveRepository:output_type -> cairn.v1.RemoveRepositoryResponse
-	11, // 23: cairn.v1.SettingService.ListSettings:output_type -> cairn.v1.ListSettingsResponse
-	13, // 24: cairn.v1.SettingService.GetNodeConfig:output_type -> cairn.v1.GetNodeConfigResponse
-	19, // [19:25] is the sub-list for method output_type
-	13, // [13:19] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	19, // 8: cairn.v1.ChangeRepositoryPasswordRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 9: cairn.v1.ChangeRepositoryPasswordResponse.setting:type_name -> cairn.v1.Setting
+	19, // 10: cairn.v1.RemoveRepositoryRequest.mutation:type_name -> cairn.v1.Mutation
+	20, // 11: cairn.v1.ListSettingsRequest.read:type_name -> cairn.v1.Read
+	0,  // 12: cairn.v1.ListSettingsResponse.settings:type_name -> cairn.v1.Setting
+	20, // 13: cairn.v1.GetNodeConfigRequest.read:type_name -> cairn.v1.Read
+	16, // 14: cairn.v1.GetNodeConfigResponse.values:type_name -> cairn.v1.ConfigValue
+	2,  // 15: cairn.v1.SettingService.EnableProtocol:input_type -> cairn.v1.EnableProtocolRequest
+	4,  // 16: cairn.v1.SettingService.DisableProtocol:input_type -> cairn.v1.DisableProtocolRequest
+	6,  // 17: cairn.v1.SettingService.AddRepository:input_type -> cairn.v1.AddRepositoryRequest
+	8,  // 18: cairn.v1.SettingService.ChangeRepositoryPassword:input_type -> cairn.v1.ChangeRepositoryPasswordRequest
+	10, // 19: cairn.v1.SettingService.RemoveRepository:input_type -> cairn.v1.RemoveRepositoryRequest
+	12, // 20: cairn.v1.SettingService.ListSettings:input_type -> cairn.v1.ListSettingsRequest
+	14, // 21: cairn.v1.SettingService.GetNodeConfig:input_type -> cairn.v1.GetNodeConfigRequest
+	3,  // 22: cairn.v1.SettingService.EnableProtocol:output_type -> cairn.v1.EnableProtocolResponse
+	5,  // 23: cairn.v1.SettingService.DisableProtocol:output_type -> cairn.v1.DisableProtocolResponse
+	7,  // 24: cairn.v1.SettingService.AddRepository:output_type -> cairn.v1.AddRepositoryResponse
+	9,  // 25: cairn.v1.SettingService.ChangeRepositoryPassword:output_type -> cairn.v1.ChangeRepositoryPasswordResponse
+	11, // 26: cairn.v1.SettingService.RemoveRepository:output_type -> cairn.v1.RemoveRepositoryResponse
+	13, // 27: cairn.v1.SettingService.ListSettings:output_type -> cairn.v1.ListSettingsResponse
+	15, // 28: cairn.v1.SettingService.GetNodeConfig:output_type -> cairn.v1.GetNodeConfigResponse
+	22, // [22:29] is the sub-list for method output_type
+	15, // [15:22] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_setting_proto_init() }
@@ -1060,7 +1217,7 @@ func file_cairn_v1_setting_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_setting_proto_rawDesc), len(file_cairn_v1_setting_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   17,
+			NumMessages:   19,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

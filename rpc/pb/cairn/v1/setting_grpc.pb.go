@@ -19,12 +19,13 @@ import (
 const _ = grpc.SupportPackageIsVersion9
 
 const (
-	SettingService_EnableProtocol_FullMethodName   = "/cairn.v1.SettingService/EnableProtocol"
-	SettingService_DisableProtocol_FullMethodName  = "/cairn.v1.SettingService/DisableProtocol"
-	SettingService_AddRepository_FullMethodName    = "/cairn.v1.SettingService/AddRepository"
-	SettingService_RemoveRepository_FullMethodName = "/cairn.v1.SettingService/RemoveRepository"
-	SettingService_ListSettings_FullMethodName     = "/cairn.v1.SettingService/ListSettings"
-	SettingService_GetNodeConfig_FullMethodName    = "/cairn.v1.SettingService/GetNodeConfig"
+	SettingService_EnableProtocol_FullMethodName           = "/cairn.v1.SettingService/EnableProtocol"
+	SettingService_DisableProtocol_FullMethodName          = "/cairn.v1.SettingService/DisableProtocol"
+	SettingService_AddRepository_FullMethodName            = "/cairn.v1.SettingService/AddRepository"
+	SettingService_ChangeRepositoryPassword_FullMethodName = "/cairn.v1.SettingService/ChangeRepositoryPassword"
+	SettingService_RemoveRepository_FullMethodName         = "/cairn.v1.SettingService/RemoveRepository"
+	SettingService_ListSettings_FullMethodName             = "/cairn.v1.SettingService/ListSettings"
+	SettingService_GetNodeConfig_FullMethodName            = "/cairn.v1.SettingService/GetNodeConfig"
 )
 
 // SettingServiceClient is the client API for SettingService service.
@@ -41,6 +42,9 @@ type SettingServiceClient interface {
 	// AddRepository adds a backup repository, or changes it. It creates the repository at its location
 	// if there is none, and otherwise verifies the password.
 	AddRepository(ctx context.Context, in *AddRepositoryRequest, opts ...grpc.CallOption) (*AddRepositoryResponse, error)
+	// ChangeRepositoryPassword gives a repository a key with a new password, makes all nodes use it,
+	// and removes the old key unless the repository is append-only. Repeat it after an error.
+	ChangeRepositoryPassword(ctx context.Context, in *ChangeRepositoryPasswordRequest, opts ...grpc.CallOption) (*ChangeRepositoryPasswordResponse, error)
 	// RemoveRepository removes a repository that no schedule uses. Its backups stay at the location.
 	RemoveRepository(ctx context.Context, in *RemoveRepositoryRequest, opts ...grpc.CallOption) (*RemoveRepositoryResponse, error)
 	// ListSettings returns the protocols and repositories, and their state on each node.
@@ -81,6 +85,16 @@ func (c *settingServiceClient) AddRepository(ctx context.Context, in *AddReposit
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(AddRepositoryResponse)
 	err := c.cc.Invoke(ctx, SettingService_AddRepository_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *settingServiceClient) ChangeRepositoryPassword(ctx context.Context, in *ChangeRepositoryPasswordRequest, opts ...grpc.CallOption) (*ChangeRepositoryPasswordResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ChangeRepositoryPasswordResponse)
+	err := c.cc.Invoke(ctx, SettingService_ChangeRepositoryPassword_FullMethodName, in, out, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -131,6 +145,9 @@ type SettingServiceServer interface {
 	// AddRepository adds a backup repository, or changes it. It creates the repository at its location
 	// if there is none, and otherwise verifies the password.
 	AddRepository(context.Context, *AddRepositoryRequest) (*AddRepositoryResponse, error)
+	// ChangeRepositoryPassword gives a repository a key with a new password, makes all nodes use it,
+	// and removes the old key unless the repository is append-only. Repeat it after an error.
+	ChangeRepositoryPassword(context.Context, *ChangeRepositoryPasswordRequest) (*ChangeRepositoryPasswordResponse, error)
 	// RemoveRepository removes a repository that no schedule uses. Its backups stay at the location.
 	RemoveRepository(context.Context, *RemoveRepositoryRequest) (*RemoveRepositoryResponse, error)
 	// ListSettings returns the protocols and repositories, and their state on each node.
@@ -155,6 +172,9 @@ func (UnimplementedSettingServiceServer) DisableProtocol(context.Context, *Disab
 }
 func (UnimplementedSettingServiceServer) AddRepository(context.Context, *AddRepositoryRequest) (*AddRepositoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method AddRepository not implemented")
+}
+func (UnimplementedSettingServiceServer) ChangeRepositoryPassword(context.Context, *ChangeRepositoryPasswordRequest) (*ChangeRepositoryPasswordResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ChangeRepositoryPassword not implemented")
 }
 func (UnimplementedSettingServiceServer) RemoveRepository(context.Context, *RemoveRepositoryRequest) (*RemoveRepositoryResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method RemoveRepository not implemented")
@@ -240,6 +260,24 @@ func _SettingService_AddRepository_Handler(srv interface{}, ctx context.Context,
 	return interceptor(ctx, in, info, handler)
 }
 
+func _SettingService_ChangeRepositoryPassword_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ChangeRepositoryPasswordRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(SettingServiceServer).ChangeRepositoryPassword(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: SettingService_ChangeRepositoryPassword_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(SettingServiceServer).ChangeRepositoryPassword(ctx, req.(*ChangeRepositoryPasswordRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 func _SettingService_RemoveRepository_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RemoveRepositoryRequest)
 	if err := dec(in); err != nil {
@@ -312,6 +350,10 @@ var SettingService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "AddRepository",
 			Handler:    _SettingService_AddRepository_Handler,
+		},
+		{
+			MethodName: "ChangeRepositoryPassword",
+			Handler:    _SettingService_ChangeRepositoryPassword_Handler,
 		},
 		{
 			MethodName: "RemoveRepository",
