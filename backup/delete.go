@@ -53,7 +53,12 @@ func (r *Repository) forget(ctx context.Context, ids []string) error {
 			return err
 		}
 		// If the deletion fails, the next verification learns the backups again.
-		if err := r.shared.submit(ctx, func(c *fsm.UpdateRepository) { c.State.NeedsPrune, c.Forget = true, ids }); err != nil {
+		if err := r.shared.submit(ctx, func(c *fsm.UpdateRepository) {
+			c.State.NeedsPrune = true
+			for _, id := range ids {
+				c.Forget = append(c.Forget, shortID(id))
+			}
+		}); err != nil {
 			return err
 		}
 		var stderr bytes.Buffer

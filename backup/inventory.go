@@ -16,7 +16,7 @@ import (
 const maxLearned = 2000
 
 func (b Backup) toKnown() cairn.KnownBackup {
-	return cairn.KnownBackup{ID: b.ID, At: b.At.UnixNano(), Share: b.ShareName(), Project: b.Of.Project}
+	return cairn.KnownBackup{ID: shortID(b.ID), At: b.At.UnixNano(), Share: b.ShareName(), Project: b.Of.Project}
 }
 
 // inventory compares the known backups with the repository.
@@ -44,7 +44,7 @@ func (r *Repository) takeInventory(ctx context.Context) (*inventory, error) {
 	}
 	isUnknown := make(map[string]bool)
 	for _, id := range ids {
-		id = id[:min(len(id), shortIDLength)]
+		id = shortID(id)
 		if _, isKnown := found.isPresent[id]; isKnown {
 			found.isPresent[id] = true
 		} else {
@@ -67,7 +67,7 @@ func (r *Repository) takeInventory(ctx context.Context) (*inventory, error) {
 	}
 	snapshots, _, err := r.listSnapshots(ctx, ownerTag, stateTag)
 	for _, s := range snapshots {
-		if b, isOwn := s.toKnown(view); isOwn && isUnknown[s.ID] {
+		if b, isOwn := s.toKnown(view); isOwn && isUnknown[b.ID] {
 			found.unknown = append(found.unknown, b)
 		}
 	}
@@ -77,7 +77,7 @@ func (r *Repository) takeInventory(ctx context.Context) (*inventory, error) {
 // toKnown returns false for the backups of other clusters, which delete them without notice.
 func (s snapshot) toKnown(view *fsm.View) (_ cairn.KnownBackup, isOwn bool) {
 	if slices.Contains(s.Tags, clusterTagPrefix+string(view.Cluster().ID)) {
-		return cairn.KnownBackup{ID: s.ID, At: s.Time.UnixNano()}, true
+		return cairn.KnownBackup{ID: shortID(s.ID), At: s.Time.UnixNano()}, true
 	}
 	b := Backup{ID: s.ID, At: s.Time}
 	if b.decodeTags(s.Tags) != nil || view.Share(b.Of.ID) == nil {

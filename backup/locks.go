@@ -31,11 +31,12 @@ type lock struct {
 	Host        string    `json:"hostname"`
 	PID         int       `json:"pid"`
 
-	isRunning    bool // The holder runs on this machine.
-	hasNoProcess bool // The lock has the name of this machine, which lacks the process.
-	mayBePeers   bool // Another node may hold such a lock, and may have this machine's name.
-	isCairns     bool // Its host is a node.
-	unchangedFor time.Duration
+	isRunning       bool // The holder runs on this machine.
+	hasNoProcess    bool // The lock has the name of this machine, which lacks the process.
+	hasOtherProcess bool // It has that name, but another program now has the number of its process.
+	mayBePeers      bool // Another node may hold such a lock, and may have this machine's name.
+	isCairns        bool // Its host is a node.
+	unchangedFor    time.Duration
 }
 
 // isRemovable reports whether "restic unlock" would remove the lock.
@@ -45,10 +46,15 @@ func (l lock) isDead() bool {
 	return l.hasNoProcess && !l.mayBePeers || l.isCairns && !l.isRunning && l.unchangedFor >= silence
 }
 
-// canUnlock reports whether "restic unlock" would remove some locks, and only dead ones of Cairn.
+// isHazard reports whether "restic unlock" would hang up another program. It sends SIGHUP to the
+// process of each lock of this machine that is not stale by its age.
+func (l lock) isHazard(now time.Time) bool { return l.hasOtherProcess && !l.isRemovable(now) }
+
+// canUnlock reports whether "restic unlock" would remove some locks, and only dead ones of Cairn,
+// and would harm no process.
 func canUnlock(locks []lock, now time.Time) bool {
 	return slices.ContainsFunc(locks, func(l lock) bool { return l.isRemovable(now) }) &&
-		!slices.ContainsFunc(locks, func(l lock) bool { return l.isRemovable(now.Add(unlockTimeout)) && !l.isDead() })
+		!slices.ContainsFunc(locks, func(l lock) bool { return l.isHazard(now) || l.isRemovable(now.Add(unlockTimeout)) && !l.isDead() })
 }
 
 // listFiles returns the IDs of the repository's files of one type.
@@ -104,6 +110,7 @@ func (r *Repository) identifyHolder(ctx context.Context, l *lock) error {
 	if l.Host == host {
 		name, err := os.ReadFile(fmt.Sprintf("/proc/%d/comm", l.PID))
 		l.isCairns, l.isRunning, l.hasNoProcess = true, strings.HasPrefix(string(name), "restic"), errors.Is(err, fs.ErrNotExist)
+		l.hasOtherProcess = !l.hasNoProcess && string(name) != "restic\n"
 		l.mayBePeers = r.shared.mayPeerHoldLock(l.IsExclusive)
 		return nil
 	}

@@ -92,6 +92,20 @@ const cleanupTimeout = 10 * time.Minute
 // shortIDLength is the length of the abbreviated IDs that restic prints.
 const shortIDLength = 8
 
+func shortID(id string) string { return id[:min(len(id), shortIDLength)] }
+
+// abbreviate shortens the IDs of all of a repository's snapshots. Restic rejects a prefix that two
+// of them have, so those get twice the length.
+func abbreviate(ids []string) {
+	counts := make(map[string]int)
+	for _, id := range ids {
+		counts[shortID(id)]++
+	}
+	for i, id := range ids {
+		ids[i] = id[:min(len(id), min(counts[shortID(id)], 2)*shortIDLength)]
+	}
+}
+
 // List returns the backups that Cairn created, oldest first.
 func (r *Repository) List(ctx context.Context) ([]Backup, error) {
 	all, _, err := r.listByTag(ctx, ownerTag)
@@ -106,7 +120,7 @@ func (r *Repository) ListWithWarnings(ctx context.Context) (all []Backup, warnin
 
 // snapshot is an entry in restic's list of backups.
 type snapshot struct {
-	ID       string    `json:"short_id"`
+	ID       string    `json:"id"`
 	Time     time.Time `json:"time"`
 	Hostname string    `json:"hostname"`
 	Tags     []string  `json:"tags"`
@@ -115,11 +129,8 @@ type snapshot struct {
 // listSnapshots returns the snapshots that have one of the tags, and warnings about unreadable ones.
 func (r *Repository) listSnapshots(ctx context.Context, tags ...string) (all []snapshot, warnings []string, err error) {
 	var stderr bytes.Buffer
-	args := []string{"snapshots", "--no-lock"}
-	for _, tag := range tags {
-		args = append(args, "--tag", tag)
-	}
-	output, err := r.runRestic(ctx, resticCmd{args: args, stderr: &stderr})
+	// The IDs depend on all snapshots, which restic reads in any case.
+	output, err := r.runRestic(ctx, resticCmd{args: []string{"snapshots", "--no-lock"}, stderr: &stderr})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -129,7 +140,17 @@ func (r *Repository) listSnapshots(ctx context.Context, tags ...string) (all []s
 	if err := json.Unmarshal(output, &all); err != nil {
 		return nil, nil, fmt.Errorf("repository %s: list of backups: %w", r.Name, err)
 	}
-	return all, warnings, nil
+	ids := make([]string, len(all))
+	for i, s := range all {
+		ids[i] = s.ID
+	}
+	abbreviate(ids)
+	for i := range all {
+		all[i].ID = ids[i]
+	}
+	return slices.DeleteFunc(all, func(s snapshot) bool {
+		return !slices.ContainsFunc(s.Tags, func(tag string) bool { return slices.Contains(tags, tag) })
+	}), warnings, nil
 }
 
 func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, warnings []string, err error) {
@@ -161,6 +182,8 @@ func (r *Repository) findBackupInList(all []Backup, warnings []string, id string
 	switch i := slices.IndexFunc(all, func(b Backup) bool { return b.ID == id }); {
 	case i >= 0:
 		return all[i], nil
+	case slices.ContainsFunc(all, func(b Backup) bool { return shortID(b.ID) == id }):
+		return Backup{}, fmt.Errorf("repository %s: backup %s: several IDs start with that; use the longer one from the list of backups: %w", r.Name, id, cairn.ErrNotFound)
 	case len(warnings) > 0:
 		return Backup{}, fmt.Errorf("backup %s: %s: %w", id, warnings[0], cairn.ErrCorrupt)
 	}
@@ -172,6 +195,7 @@ type resticCmd struct {
 	dir    string // working directory; "" inherits the server's
 	mount  string // instead of dir: a detached file system that this process serves
 	args   []string
+	env    []string
 	stdin  io.Reader
 	stdout io.Writer // if nil, runRestic returns the output
 	stderr io.Writer // optional; receives a copy of stderr
@@ -184,7 +208,7 @@ func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, erro
 	if r.currentPassword != nil {
 		secrets.Password = cmp.Or((*r.currentPassword)(), secrets.Password)
 	}
-	args, env := []string{"--cache-dir", r.Cache, "--json", "--quiet"}, secrets.environment()
+	args, env := []string{"--cache-dir", r.Cache, "--json", "--quiet"}, append(secrets.environment(), cmd.env...)
 	if secrets.RESTUser != "" && strings.HasPrefix(r.Location, "rest:") {
 		env = append(env, "RESTIC_REPOSITORY="+r.locationWithLogin())
 	} else {
@@ -269,6 +293,9 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	}}
 	b.At, b.startedAt = b.At.UTC().Truncate(time.Second), time.Now().UnixNano()
 	run := "run=" + rand.Text()
+	// Each snapshot of btrfs or ZFS has its own device number, with which restic would store all
+	// directories again. Restic before 0.17 ignores the variable.
+	cmd.env = []string{"RESTIC_FEATURES=device-id-for-hardlinks"}
 	cmd.args = append([]string{"backup", r.progress.quietFlag(), "--time", b.At.Format(time.DateTime), "--tag", b.encodeTags() + "," + run}, cmd.args...)
 	summary, err := r.readSummary(cmd, func(cmd resticCmd) error { return r.runShared(running, cmd) })
 	if why := context.Cause(running); err != nil && why != nil && ctx.Err() == nil {
@@ -282,7 +309,7 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	if err != nil {
 		return Backup{}, err
 	}
-	b.ID, b.Files, b.Bytes, b.Stored = summary.ID[:min(len(summary.ID), shortIDLength)], summary.Files, summary.Bytes, summary.Stored
+	b.ID, b.Files, b.Bytes, b.Stored = shortID(summary.ID), summary.Files, summary.Bytes, summary.Stored
 	b.Host, err = os.Hostname()
 	return b, err
 }

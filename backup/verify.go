@@ -253,9 +253,7 @@ func (r *Repository) findDamagedBackups(ctx context.Context) (ids, lines []strin
 	if err != nil {
 		return nil, nil, err
 	}
-	for i, id := range all {
-		all[i] = id[:min(len(id), shortIDLength)]
-	}
+	abbreviate(all)
 	list, err := r.List(ctx)
 	if err != nil {
 		return nil, nil, err
