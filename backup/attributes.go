@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -77,7 +78,8 @@ func repairAttributes(id, dir string, archive *tar.Reader) error {
 		case err != nil:
 			return fmt.Errorf("backup %s: verify extended attributes: %w", id, err)
 		}
-		if saved := savedAttributes(header); len(saved) > 0 {
+		isRestored := len(filepath.Join(dir, header.Name)) < unix.PathMax // See longPathErrors.
+		if saved := savedAttributes(header); len(saved) > 0 && isRestored {
 			if err := repairFile(root, header.Name, saved); err != nil {
 				return lostAttributeError(id, dir, fmt.Sprintf("%s: %v", tree.Short(header.Name), err), err)
 			}

@@ -180,20 +180,6 @@ func TestVolumeBackupAndRestore(t *testing.T) {
 	}
 }
 
-func TestLongPathIsNamed(t *testing.T) {
-	r, dir := newRepository(t), t.TempDir()
-	root, err := os.OpenRoot(dir)
-	must(t, err)
-	must(t, errors.Join(root.MkdirAll("plans/"+strings.Repeat(strings.Repeat("d", 200)+"/", 21), 0o700), root.Close()))
-	_, err = r.SaveFiles(t.Context(), newTestBackupMetadata(21), dir)
-	if !errors.Is(err, cairn.ErrPrecondition) || !strings.Contains(err.Error(), `"plans/ddd`) || len(err.Error()) > 500 {
-		t.Errorf("with a long path: %v", err)
-	}
-	if all, err := r.List(t.Context()); err != nil || len(all) > 0 {
-		t.Errorf("List() = %v, %v; want no backups", all, err)
-	}
-}
-
 // Restic would skip an unreadable file and save the rest. Such a backup must never be listed, and
 // restic must be stopped before it has read everything.
 func TestUnreadableFileAbortsBackup(t *testing.T) {
@@ -313,7 +299,7 @@ func TestWalkersVisitEachFileOnce(t *testing.T) {
 		must(t, unix.Setxattr(name+"/file", "user.a", []byte("b"), 0))
 		want := treeSummary{space: fileBlock}
 		must(t, walkTree(t.Context(), dir, want.add))
-		if got, err := summarizeTree(t.Context(), dir, false); err != nil || !reflect.DeepEqual(got, want) {
+		if got, err := summarizeTree(t.Context(), dir, false, partialWalk{}); err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%d directories: got %+v, %v; want %+v", count+1, got, err, want)
 		}
 	}

@@ -10,8 +10,6 @@ import (
 	"regexp"
 	"strings"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
@@ -146,26 +144,7 @@ func (r *Repository) checkListingStderr(stderr []byte) (warnings []string, err e
 
 // unreadableFilesError returns the error for a backup in which restic could not read every file.
 func (r *Repository) unreadableFilesError(detail string) error {
-	return fmt.Errorf("repository %s: some files cannot be read, so there is no backup: %s: %w", r.Name, detail, cairn.ErrCorrupt)
-}
-
-// skippedFileError returns an error if a line of restic's stderr says that the backup of dir is
-// skipping a file.
-func (r *Repository) skippedFileError(line, dir string) error {
-	var message struct {
-		Kind   string `json:"message_type"`
-		During string `json:"during"`
-		Item   string `json:"item"`
-	}
-	if json.Unmarshal([]byte(line), &message) != nil || message.Kind != "error" || message.During != "archival" {
-		return nil
-	}
-	if path := strings.TrimPrefix(message.Item, dir+"/"); len(path) >= unix.PathMax {
-		// The start of the path leads to the folder.
-		return fmt.Errorf("backup: restic cannot read a path of more than %d bytes, so there is no backup; move a folder in it to the top of the share: %q…: %w",
-			unix.PathMax-1, strings.ToValidUTF8(path[:200], ""), cairn.ErrPrecondition)
-	}
-	return r.unreadableFilesError(summarizeResticStderr([]byte(line)))
+	return fmt.Errorf("backup to repository %s: a file of the share or volume cannot be read, so there is no backup: %s: %w", r.Name, detail, cairn.ErrCorrupt)
 }
 
 // summarizeResticStderr returns the most informative line of restic's stderr: the fatal error, or

@@ -24,8 +24,14 @@ import (
 const placeholderFile = ".cairn-empty"
 
 // SaveFiles backs up the contents of dir. b identifies the share and the time of the snapshot.
-// Files that are unchanged since the share's last backup are not read again.
-func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (_ Backup, err error) {
+// Files that are unchanged since the share's last backup are not read again. A file that cannot be
+// saved fails the backup.
+func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (Backup, error) {
+	return r.saveFiles(ctx, b, dir, nil)
+}
+
+// saveFiles creates an incomplete backup instead of failing for a file, unless omitted is nil.
+func (r *Repository) saveFiles(ctx context.Context, b Backup, dir string, omitted *omissions) (_ Backup, err error) {
 	if b.rootMetadata, err = encodeRootMetadata(dir); err != nil {
 		return Backup{}, fmt.Errorf("backup of %s: %w", dir, err)
 	}
@@ -47,7 +53,7 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (_ Bac
 		earlier, err = r.listRecent(preparing, share)
 		return err
 	})
-	steps.Go(func() error { return r.recordSpaceAndSymlinks(preparing, &b, dir, found) })
+	steps.Go(func() error { return r.recordSpaceAndSymlinks(preparing, &b, dir, found, omitted) })
 	if err := steps.Wait(); err != nil {
 		return Backup{}, err
 	}
@@ -55,17 +61,43 @@ func (r *Repository) SaveFiles(ctx context.Context, b Backup, dir string) (_ Bac
 	if version.AtLeast(found, noScanVersion) {
 		args = append(args, "--no-scan")
 	}
-	// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot is
-	// mounted.
+	start := "--force"
 	if len(earlier) > 0 {
-		parent := earlier[len(earlier)-1].ID
-		saved, err := r.runBackup(ctx, b, resticCmd{dir: dir, args: append(args, "--parent", parent)})
-		// The parent may have been deleted. If it lacks data, restic reports files as unreadable.
-		if err == nil || !errors.Is(err, cairn.ErrCorrupt) && !strings.Contains(err.Error(), parent) {
-			return saved, err
+		parent := earlier[len(earlier)-1]
+		start = "--parent=" + parent.ID
+		if omitted != nil && parent.unreadable != "" {
+			omitted.addIfUnreadable(ctx, dir, parent.unreadable)
 		}
 	}
-	return r.runBackup(ctx, b, resticCmd{dir: dir, args: append(args, "--force")})
+	// Each repetition gives up the parent or the completeness, so there are at most three runs.
+	for {
+		// Run inside dir, so that the stored paths are relative to the share, wherever its snapshot
+		// is mounted.
+		cmd := resticCmd{dir: dir, args: append(args, start)}
+		if omitted.exist() {
+			// The digest covers files that the backup lacks.
+			cmd.omitted, b.Omitted, b.unreadable, b.attributes = omitted, omitted.String(), omitted.unreadable, ""
+		}
+		saved, err := r.runBackup(ctx, b, cmd)
+		if err == nil {
+			saved.Omitted = omitted.String()
+			return saved, nil
+		}
+		skipped, isSkipped := errors.AsType[*skippedError](err)
+		parent, hasParent := strings.CutPrefix(start, "--parent=")
+		switch canOmit := isSkipped && omitted != nil; {
+		case canOmit && omitted.addIfUnreadable(ctx, dir, skipped.path):
+		// The parent may have been deleted. If it lacks data, restic reports files as unreadable.
+		case hasParent && (errors.Is(err, cairn.ErrCorrupt) || strings.Contains(err.Error(), parent)):
+			start = "--force"
+		case canOmit:
+			omitted.add(skipped.path, nil)
+		case omitted.exist() && strings.Contains(err.Error(), "snapshot is empty"):
+			return Backup{}, r.unreadableFilesError(omitted.String())
+		default:
+			return Backup{}, err
+		}
+	}
 }
 
 // isEmptyDir reports whether dir is empty, ignoring lost+found.

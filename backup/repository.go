@@ -56,6 +56,9 @@ type Backup struct {
 	Planned bool
 	// IsEmpty is true if the share or volume is known to have had no data.
 	IsEmpty bool
+	// Omitted describes the files that the backup lacks. It is empty if the backup is complete. A
+	// backup that was just created may name more files than it does in a list.
+	Omitted string
 	// Task is the ID of the cluster task that created the backup, or "". After a crash, the task
 	// searches for this ID to find its backup.
 	Task cairn.TaskID
@@ -68,6 +71,7 @@ type Backup struct {
 	rootMetadata string // encoded metadata of a file share's root directory; see encodeRootMetadata
 	links        string // encoded non-UTF-8 link targets of a file share; see encodeSymlinkTargets
 	attributes   string // digest of a file share's extended attributes; see attributeDigest
+	unreadable   string // path of a file that the backup lacks, and that the next one tries first
 	hasPieces    bool   // see piecesTag
 	startedAt    int64  // when restic started, in Unix nanoseconds, or 0; At is that of the snapshot
 }
@@ -166,6 +170,7 @@ func (r *Repository) listByTag(ctx context.Context, tag string) (all []Backup, w
 		all = append(all, b)
 	}
 	slices.SortFunc(all, compareAge)
+	markFailedRuns(all)
 	return all, warnings, nil
 }
 
@@ -201,6 +206,8 @@ type resticCmd struct {
 	stderr io.Writer // optional; receives a copy of stderr
 
 	hasNoCache bool
+	// omitted is nil, or receives the files that a backup skips instead of failing.
+	omitted *omissions
 }
 
 func (r *Repository) runRestic(ctx context.Context, cmd resticCmd) ([]byte, error) {
@@ -280,15 +287,19 @@ func (r *Repository) readSummary(cmd resticCmd, run func(resticCmd) error) (resu
 // runBackup runs "restic backup" and returns the new backup. Restic skips unreadable files and
 // commits the rest at the end. runBackup therefore kills restic at the first unreadable file.
 // Deleting the incomplete backup afterwards would not be enough: if this node crashed in between,
-// the backup would remain and look complete.
+// the backup would remain and look complete. With cmd.omitted, b must be marked as incomplete.
 func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Backup, error) {
 	running, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
 	var hasSkipped atomic.Bool
 	cmd.stderr = &tool.Lines{Each: func(line string) {
-		if err := r.skippedFileError(line, cmd.dir); err != nil {
+		switch path, isSkipped := parseSkippedPath(line, cmd.dir); {
+		case !isSkipped:
+		case cmd.omitted == nil:
 			hasSkipped.Store(true)
-			kill(err)
+			kill(&skippedError{r.unreadableFilesError(describeOmission(path, nil)), path})
+		case len(path) <= maxPathLength: // The walk has found the longer ones.
+			cmd.omitted.add(path, nil)
 		}
 	}}
 	b.At, b.startedAt = b.At.UTC().Truncate(time.Second), time.Now().UnixNano()
@@ -298,6 +309,9 @@ func (r *Repository) runBackup(ctx context.Context, b Backup, cmd resticCmd) (Ba
 	cmd.env = []string{"RESTIC_FEATURES=device-id-for-hardlinks"}
 	cmd.args = append([]string{"backup", r.progress.quietFlag(), "--time", b.At.Format(time.DateTime), "--tag", b.encodeTags() + "," + run}, cmd.args...)
 	summary, err := r.readSummary(cmd, func(cmd resticCmd) error { return r.runShared(running, cmd) })
+	if cmd.omitted != nil && summary.ID != "" && errors.Is(err, cairn.ErrCorrupt) {
+		err = nil
+	}
 	if why := context.Cause(running); err != nil && why != nil && ctx.Err() == nil {
 		err = why
 	}

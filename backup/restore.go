@@ -57,11 +57,18 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 	if err != nil {
 		return nil, err
 	}
-	if err := r.runRestore(ctx, id, dir, found); err != nil {
+	tooLong, err := r.runRestore(ctx, id, dir, found)
+	if err != nil {
 		return nil, err
 	}
 	if warnings, err = r.verifyAttributes(ctx, b, dir); err != nil {
 		return nil, err
+	}
+	if b.Omitted != "" {
+		warnings = append(warnings, fmt.Sprintf("backup %s is incomplete: %s", id, b.Omitted))
+	}
+	if tooLong != "" {
+		warnings = append(warnings, fmt.Sprintf("paths of more than %d bytes are not restored, such as %s; download those files from the backup", unix.PathMax-2-len(dir), tooLong))
 	}
 	if err = walkTree(ctx, dir, fix.fixSymlinkTargetOrACL); err != nil {
 		err = fmt.Errorf("backup %s: %w", id, err)
@@ -81,8 +88,9 @@ func (r *Repository) RestoreTree(ctx context.Context, id, dir string, mapACL ACL
 }
 
 // runRestore runs "restic restore". It kills restic at the first file that does not fit, because
-// restic would otherwise download all remaining files and report each of them.
-func (r *Repository) runRestore(ctx context.Context, id, dir, resticVersion string) error {
+// restic would otherwise download all remaining files and report each of them. If restic has
+// failed only for paths that are too long below dir, runRestore succeeds and names the first.
+func (r *Repository) runRestore(ctx context.Context, id, dir, resticVersion string) (tooLong string, _ error) {
 	args := []string{"restore", id, r.progress.quietFlag(), "--no-lock", "--exclude", "/" + placeholderFile, "--target", dir}
 	if version.AtLeast(resticVersion, sparseRestoreVersion) {
 		args = append(args, "--sparse")
@@ -93,7 +101,9 @@ func (r *Repository) runRestore(ctx context.Context, id, dir, resticVersion stri
 	}
 	ctx, kill := context.WithCancelCause(ctx)
 	defer kill(nil)
+	var long longPathErrors
 	_, err := r.runRestic(ctx, resticCmd{args: args, stdout: &tool.Lines{Each: r.progress.parseStatusLine}, stderr: &tool.Lines{Each: func(line string) {
+		long.addLine(line, dir)
 		full := strings.Contains(line, unix.ENOSPC.Error()) || strings.Contains(line, unix.EDQUOT.Error())
 		switch {
 		case strings.Contains(line, "xattr.LSet ") && strings.Contains(line, unix.ENOSPC.Error()):
@@ -103,9 +113,12 @@ func (r *Repository) runRestore(ctx context.Context, id, dir, resticVersion stri
 		}
 	}}})
 	if why := context.Cause(ctx); errors.Is(why, cairn.ErrNoSpace) || errors.Is(why, cairn.ErrPrecondition) {
-		return why
+		return "", why
 	}
-	return err
+	if _, hasExited := errors.AsType[*resticError](err); hasExited && long.areAll {
+		return long.first, nil
+	}
+	return "", err
 }
 
 func shareTooSmallError(id string) error {

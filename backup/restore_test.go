@@ -88,7 +88,7 @@ func TestSpaceEstimateHandlesHolesAndHardLinks(t *testing.T) {
 		want = 0
 	}
 	var b Backup
-	if err := r.recordSpaceAndSymlinks(t.Context(), &b, dir, found); err != nil || b.Space>>20 != want {
+	if err := r.recordSpaceAndSymlinks(t.Context(), &b, dir, found, nil); err != nil || b.Space>>20 != want {
 		t.Errorf("space %d, %v; want %d MiB", b.Space, err, want)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -78,6 +79,49 @@ func (s *treeSummary) add(n *tree.Node) error {
 type partialWalk struct {
 	tree.Each
 	part int
+	// omitted is nil, or receives the entries that cannot be saved, which then cause no error.
+	omitted *omissions
+	// isCareful also finds those whose inode or directory is unreadable, at twice the cost.
+	isCareful bool
+}
+
+// Visit implements tree.Visitor.
+func (w partialWalk) Visit(n *tree.Node) (into bool, err error) {
+	if w.omitted == nil {
+		return w.Each.Visit(n)
+	}
+	if length := n.PathLength(); length > maxPathLength && length-len(n.Name)-1 <= maxPathLength {
+		w.omitted.add(n.Path(), nil)
+	}
+	if into, err = w.Each.Visit(n); err == nil && into && w.isCareful {
+		err = w.checkEntries(n)
+	}
+	if err != nil {
+		w.omitted.add(n.Path(), err)
+	}
+	return into && err == nil, nil
+}
+
+// checkEntries returns an error if a directory cannot be listed, and records its unreadable entries.
+func (w partialWalk) checkEntries(n *tree.Node) error {
+	dir, err := tree.Open(n.Dir.FD(), n.Name)
+	if err != nil {
+		return err
+	}
+	defer dir.Release()
+	names, err := dir.Names()
+	w.dropUnreadable(dir, names, func(name string, err error) { w.omitted.add(n.Path()+"/"+name, err) })
+	return err
+}
+
+func (partialWalk) dropUnreadable(dir *tree.Dir, names []string, report func(name string, err error)) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		_, err := dir.Lstat(name)
+		if err != nil {
+			report(name, err)
+		}
+		return err != nil
+	})
 }
 
 // List implements tree.Lister.
@@ -86,16 +130,25 @@ func (w partialWalk) List(name string, dir *tree.Dir) ([]string, error) {
 	if name == "" {
 		names = names[len(names)*w.part/walkers : len(names)*(w.part+1)/walkers]
 	}
+	if w.isCareful {
+		names = w.dropUnreadable(dir, names, func(entry string, err error) {
+			if name == "" { // Only Visit knows the path of any other directory.
+				w.omitted.add(entry, err)
+			}
+		})
+	}
 	return names, err
 }
 
 // summarizeTree needs a directory that does not change.
-func summarizeTree(ctx context.Context, dir string, keepsHoles bool) (treeSummary, error) {
+func summarizeTree(ctx context.Context, dir string, keepsHoles bool, walk partialWalk) (treeSummary, error) {
 	var parts [walkers]treeSummary
 	walks, ctx := errgroup.WithContext(ctx)
 	for i := range parts {
 		parts[i].keepsHoles = keepsHoles
-		walks.Go(func() error { return visitTree(ctx, dir, partialWalk{parts[i].add, i}) })
+		own := walk
+		own.Each, own.part = parts[i].add, i
+		walks.Go(func() error { return visitTree(ctx, dir, own) })
 	}
 	err := walks.Wait()
 	sum := treeSummary{space: fileBlock}
@@ -109,8 +162,12 @@ func summarizeTree(ctx context.Context, dir string, keepsHoles bool) (treeSummar
 
 // recordSpaceAndSymlinks walks dir and records in b the required space, the non-UTF-8 symbolic link
 // targets, and a digest of the extended attributes. found is the version of restic.
-func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir, found string) error {
-	sum, err := summarizeTree(ctx, dir, version.AtLeast(found, sparseRestoreVersion))
+func (r *Repository) recordSpaceAndSymlinks(ctx context.Context, b *Backup, dir, found string, omitted *omissions) error {
+	keepsHoles := version.AtLeast(found, sparseRestoreVersion)
+	sum, err := summarizeTree(ctx, dir, keepsHoles, partialWalk{omitted: omitted})
+	if err != nil && omitted != nil {
+		sum, err = summarizeTree(ctx, dir, keepsHoles, partialWalk{omitted: omitted, isCareful: true})
+	}
 	switch {
 	case ctx.Err() != nil:
 		return fmt.Errorf("backup: %w", ctx.Err())

@@ -142,7 +142,7 @@ func (s *Store) backUpShare(ctx context.Context, job saver.Job) (b Backup, err e
 		err = volumes.ReadVolumeSnapshot(ctx, job.Share.Active, backUpDisk)
 		return b, err
 	}
-	save := r.SaveFiles
+	save := func(ctx context.Context, b Backup, dir string) (Backup, error) { return s.saveFiles(ctx, r, b, dir) }
 	if job.Share.IsVolume() {
 		save = r.SaveVolume
 	}
@@ -264,9 +264,9 @@ func (s *Store) Remove(ctx context.Context, name string, made []saver.Backup) er
 }
 
 func (b Backup) toScheduled() saver.Backup {
-	return saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project, IsEmpty: b.IsEmpty}
+	return saver.Backup{ID: b.ID, At: b.At.UnixNano(), Project: b.Of.Project, IsEmpty: b.IsEmpty, Omitted: b.Omitted}
 }
 
 func (b Backup) toBackupResult() cairn.BackupResult {
-	return cairn.BackupResult{ID: b.ID, At: b.At.UnixNano(), Host: b.Host, Size: b.Of.Size, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored}
+	return cairn.BackupResult{ID: b.ID, At: b.At.UnixNano(), Host: b.Host, Size: b.Of.Size, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Omitted: b.Omitted}
 }

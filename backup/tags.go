@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"encoding/base64"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,13 +23,21 @@ const piecesTag = "pieces"
 // emptyTag marks the backups of shares and volumes that had no data.
 const emptyTag = "empty"
 
+// The tag with the share's ID has another key if the backup lacks files. So such a backup displaces
+// no complete one in "restic forget --tag", and a schedule of an earlier release ignores it.
+const completeKey, incompleteKey = "id", "incomplete"
+
 func taskTag(id cairn.TaskID) string { return "task=" + string(id) }
 
 // encodeTags returns the backup's metadata as a comma-separated list of restic tags. The repository
 // must describe its backups without the cluster.
 func (b *Backup) encodeTags() string {
+	idKey := completeKey
+	if b.Omitted != "" {
+		idKey = incompleteKey
+	}
 	tags := []string{
-		ownerTag, "share=" + b.Of.Name, "id=" + string(b.Of.ID), "project=" + string(b.Of.Project), "format=" + string(b.Of.Format),
+		ownerTag, "share=" + b.Of.Name, idKey + "=" + string(b.Of.ID), "project=" + string(b.Of.Project), "format=" + string(b.Of.Format),
 		"protocol=" + string(b.Of.Protocol), "type=" + b.Of.Type, "size=" + strconv.FormatInt(b.Of.Size, 10),
 	}
 	if b.Of.SectorSize != 0 {
@@ -68,6 +77,9 @@ func (b *Backup) encodeTags() string {
 	if b.attributes != "" {
 		tags = append(tags, "attributes="+b.attributes)
 	}
+	if b.Omitted != "" {
+		tags = append(tags, "omitted="+base64.RawURLEncoding.EncodeToString([]byte(b.Omitted+"\x00"+b.unreadable)))
+	}
 	return strings.Join(tags, ",")
 }
 
@@ -85,7 +97,7 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			b.Of.Name = value
 		case "task":
 			b.Task = cairn.TaskID(value)
-		case "id":
+		case completeKey, incompleteKey:
 			b.Of.ID = cairn.ShareID(value)
 		case "project":
 			b.Of.Project = cairn.ProjectID(value)
@@ -113,6 +125,13 @@ func (b *Backup) decodeTags(tags []string) (err error) {
 			if b.startedAt, err = strconv.ParseInt(value, 10, 64); err != nil {
 				return fmt.Errorf("tag %s: %w", tag, cairn.ErrCorrupt)
 			}
+		case "omitted":
+			text, err := base64.RawURLEncoding.DecodeString(value)
+			if err != nil {
+				return fmt.Errorf("tag %s: %w", key, cairn.ErrCorrupt)
+			}
+			b.Omitted, b.unreadable, _ = strings.Cut(string(text), "\x00")
+			b.Omitted = strings.ToValidUTF8(b.Omitted, "?")
 		case "links":
 			b.links = value
 		case "attributes":

@@ -38,10 +38,26 @@ func Expired(v *fsm.View, id cairn.ShareID, repository string, backups []Backup,
 	if plan.Repository != repository || err != nil { // The share's actor reports the error.
 		return nil
 	}
-	at, isDamaged := func(b Backup) int64 { return b.At }, func(b Backup) bool { return slices.Contains(damaged, b.ID) }
-	backups = countedBackups(backups, share.Project, time.Now())
-	expired := slices.DeleteFunc(schedule.Expired(keep, backups, at), func(b Backup) bool { return !isDamaged(b) })
-	return append(expired, schedule.Expired(keep, slices.DeleteFunc(backups, isDamaged), at)...)
+	return expiredBy(keep, countedBackups(backups, share.Project, time.Now()), damaged)
+}
+
+// expiredBy lets only backups that are at least as good displace a backup. An incomplete one is
+// better than a damaged one, and worse than a complete one.
+func expiredBy(keep schedule.Keep, backups []Backup, damaged []string) (expired []Backup) {
+	backups = slices.Clone(backups)
+	for _, isWorst := range []func(Backup) bool{
+		func(b Backup) bool { return slices.Contains(damaged, b.ID) },
+		func(b Backup) bool { return b.Omitted != "" },
+		func(Backup) bool { return true },
+	} {
+		for _, b := range schedule.Expired(keep, backups, func(b Backup) int64 { return b.At }) {
+			if isWorst(b) {
+				expired = append(expired, b)
+			}
+		}
+		backups = slices.DeleteFunc(backups, isWorst)
+	}
+	return expired
 }
 
 // countedBackups omits the backups that a plan must neither count on nor expire: those of the project

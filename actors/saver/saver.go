@@ -32,7 +32,8 @@ type Backup struct {
 	At int64 // Time of the backup, in Unix nanoseconds.
 	// Project owned the share at that time. It is empty if the Store does not know it.
 	Project cairn.ProjectID
-	IsEmpty bool // True if the share had no data.
+	IsEmpty bool   // True if the share had no data.
+	Omitted string // Describes the files that the backup lacks, if there are any.
 }
 
 // Store manages scheduled backups and ignores all other backups. Made lists a share's scheduled
@@ -134,7 +135,7 @@ func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error
 		}
 		return actors.Outcome{Again: time.Second}, nil
 	}
-	if expired := schedule.Expired(keep, backups, func(b Backup) int64 { return b.At }); len(expired) > 0 {
+	if expired := expiredBy(keep, backups, nil); len(expired) > 0 {
 		if err := a.Store.Remove(ctx, plan.Repository, expired); err != nil {
 			return actors.Outcome{}, err
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -76,14 +77,26 @@ func (w *Workers) runBackupSchedule(ctx context.Context, view *fsm.View, s *cair
 	if store.hasListed && w.CheckBackups != nil {
 		isFirstPending := store.hasStarted && w.shares.Now().Sub(time.Unix(0, s.CreatedAt)) < firstBackupTime
 		var lack error
-		if len(countedBackups(store.listed, s.Project, w.shares.Now())) == 0 && !isFirstPending {
-			lack = fmt.Errorf("repository %s has no restorable backup by its schedule", view.BackupPlanOf(s).Repository)
+		counted, repository := countedBackups(store.listed, s.Project, w.shares.Now()), view.BackupPlanOf(s).Repository
+		if len(counted) > 0 {
+			lack = checkNewestIsComplete(counted, repository)
+		} else if !isFirstPending {
+			lack = fmt.Errorf("repository %s has no restorable backup by its schedule", repository)
 		}
 		if w.CheckBackups(ctx, view, s, lack) != nil {
 			outcome.Again = share.MinDelay(outcome.Again, recheckInterval)
 		}
 	}
 	return outcome, err
+}
+
+func checkNewestIsComplete(backups []Backup, repository string) error {
+	newest := slices.MaxFunc(backups, func(a, b Backup) int { return cmp.Compare(a.At, b.At) })
+	if newest.Omitted == "" {
+		return nil
+	}
+	// The support bundle omits what follows the repository's name, and so the names of files.
+	return fmt.Errorf("its newest scheduled backup %s in repository %s: is incomplete: %s", newest.ID, repository, newest.Omitted)
 }
 
 // taskStore is the Store for one call of runBackupSchedule. It creates backups by starting backup

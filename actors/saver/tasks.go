@@ -174,6 +174,9 @@ func (w *Workers) runBackup(ctx context.Context, view *fsm.View, s *cairn.Share,
 	done(err)
 	if end.Fault = cairn.FaultOf(err); err == nil {
 		end.Warnings = describeLateSnapshot(task, end.Saved, isRepeated || end.Attempt > 1)
+		if end.Saved.Omitted != "" {
+			end.Warnings = strings.TrimSpace("this backup is incomplete: " + end.Saved.Omitted + "\n" + end.Warnings)
+		}
 	}
 	if err := w.proposeWithRetry(ctx, end); err != nil {
 		return actors.Outcome{}, errors.Join(err, w.removeDuplicateBackup(ctx, job, end.Saved))

@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/share"
 	"github.com/cairn-storage/cairn/actors/wake"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/schedule"
 )
 
 // node runs the share actor of n1 on the real runtime, with an in-memory repository.
@@ -267,6 +268,31 @@ func TestBackupWarnsUnlessItHasTheDataOfItsStart(t *testing.T) {
 				}
 			})
 		})
+	}
+}
+
+func TestIncompleteBackupIsReportedAndDisplacesNoCompleteOne(t *testing.T) {
+	keep, err := schedule.ParseKeep("1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	backups := []Backup{{ID: "a", At: 1}, {ID: "b", At: 2}, {ID: "c", At: 3, Omitted: "x"}, {ID: "d", At: 4, Omitted: "y"}, {ID: "e", At: 5}}
+	for name, c := range map[string]struct {
+		count         int
+		damaged       []string
+		expired, lack string
+	}{
+		"the newest is incomplete": {4, nil, "ca", "backup d in repository r: is incomplete: y"},
+		"a complete one follows":   {5, nil, "cdab", "<nil>"},
+		"a damaged one follows":    {5, []string{"e"}, "ca", "<nil>"},
+	} {
+		expired := ""
+		for _, b := range expiredBy(keep, backups[:c.count], c.damaged) {
+			expired += b.ID
+		}
+		if lack := fmt.Sprint(checkNewestIsComplete(backups[:c.count], "r")); expired != c.expired || !strings.HasSuffix(lack, c.lack) {
+			t.Errorf("%s: %q expire, and the check returns %s", name, expired, lack)
+		}
 	}
 }
 

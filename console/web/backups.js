@@ -21,9 +21,10 @@ const renderUndo = ({ share, safetySnapshot }, on) => safetySnapshot && [
   h('p', {}, renderCommand('volume', 'revert', share.name, safetySnapshot, ...on.flags)),
 ];
 
-/** @param {{ damaged?: boolean, verifiedAt?: string }} backup */
-function renderVerification({ damaged, verifiedAt }) {
+/** @param {{ damaged?: boolean, omitted?: string, verifiedAt?: string }} backup */
+function renderVerification({ damaged, omitted, verifiedAt }) {
   if (damaged) return h('span', { class: 'fault' }, 'damaged');
+  if (omitted) return h('span', { class: 'fault', title: omitted }, 'incomplete');
   return verifiedAt ? h('time', { datetime: verifiedAt }, formatTime(verifiedAt)) : 'not yet';
 }
 

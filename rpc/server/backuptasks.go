@@ -83,7 +83,7 @@ func (s *backupService) CreateBackup(ctx context.Context, req *pb.CreateBackupRe
 		response.Backup = &pb.Backup{
 			Id: b.ID, Repository: task.Repository, Share: qualifiedShareName(share), Project: string(task.Project), ShareId: string(share.ID), Protocol: string(share.Protocol),
 			Type: share.Type, Size: b.Size, CreatedAt: time.Unix(0, b.At).UTC().Format(time.RFC3339), Host: b.Host, Bytes: b.Bytes, Stored: b.Stored, Task: string(task.ID),
-			Encrypted: share.IsEncrypted(),
+			Encrypted: share.IsEncrypted(), Omitted: b.Omitted,
 		}
 	}
 	return response, nil

@@ -282,7 +282,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopBackup.Reason():
 		return "repair the repository or the node's access to it; the node retries every minute; to list existing backups: cairn backup list --help"
 	case cairn.LoopBackupCheck.Reason():
-		return "wait for its next backup, or relocate a repository that shares its disk; to list existing backups: cairn backup list --help"
+		return "repair or move the files that it names, wait for its next backup, or relocate a repository that shares its disk; to list existing backups: cairn backup list --help"
 	case cairn.ReasonRepositoryDamaged:
 		return "check the repository's storage; return the lost files, or create new backups and delete the damaged ones: cairn backup list " + c.Resource.Name + " --project '*'"
 	case cairn.ReasonRepositoryUnmaintained:

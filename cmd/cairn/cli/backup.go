@@ -80,7 +80,10 @@ continues; cairn task cancel stops it.`,
 			}
 			r.printWarnings(resp.GetTask().GetWarnings())
 			r.notef("%s of data, %s of it new, in %s", cairn.FormatSize(backup.GetBytes()), cairn.FormatSize(backup.GetStored()), backup.GetRepository())
-			return r.print(backupView.newRowResult(backup))
+			if err := r.print(backupView.newRowResult(backup)); err != nil || backup.GetOmitted() == "" {
+				return err
+			}
+			return fmt.Errorf("backup %s: is incomplete; repair or move the files in the warning, and back up again", backupName(backup))
 		},
 	})
 	cmd.Flags().StringVar(&in.Repository, "to", "", "restic repository `REPO` to back up to")

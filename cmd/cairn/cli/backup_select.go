@@ -44,6 +44,9 @@ func (r *runner) findBackupToRead(ctx context.Context, repository, selector stri
 	if newest.GetDamaged() {
 		r.notef("warning: backup %s is damaged; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
 	}
+	if newest.GetOmitted() != "" {
+		r.notef("warning: backup %s is incomplete; for the others, see: %s", backupName(newest), r.suggestCommand("cairn backup list %s", repository))
+	}
 	return newest, nil
 }
 

@@ -38,10 +38,13 @@ itself. The command exits with 1 if backups are damaged or lost. If it is interr
 	return cmd
 }
 
-// formatVerification returns the age of a backup's verification, or "damaged".
+// formatVerification returns the age of a backup's verification, "damaged" or "incomplete".
 func formatVerification(f formatter, b *pb.Backup, at string) string {
 	if b.GetDamaged() {
 		return "damaged"
+	}
+	if b.GetOmitted() != "" {
+		return "incomplete"
 	}
 	return f.formatAge(at)
 }

@@ -89,6 +89,9 @@ func listDoubts(s *cairn.Share, b, future located, known cairn.KnownBackup) (dou
 	if b.Of.IsEncrypted() && !s.IsEncrypted() {
 		doubts = append(doubts, "it was encrypted after this state was saved, and would be restored without encryption")
 	}
+	if b.Omitted != "" {
+		doubts = append(doubts, "that backup is incomplete: "+b.Omitted)
+	}
 	if isFuture(b.Backup) {
 		doubts = append(doubts, "that date is in the future, so another backup may be newer")
 	} else if future.ID != "" {
