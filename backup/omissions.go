@@ -178,11 +178,14 @@ func (e *longPathErrors) addLine(line, dir string) {
 		e.areAll = e.count > 0
 	}
 	end := strings.LastIndex(line, ": "+unix.ENAMETOOLONG.Error())
-	if end < unix.PathMax {
+	if end < 0 || end+len(dir) < unix.PathMax { // Some lines have only the path below dir.
 		return
 	}
 	if e.count++; e.count == 1 {
-		_, path, _ := strings.Cut(line[:end], dir+"/")
+		_, path, isAbsolute := strings.Cut(line[:end], dir+"/")
+		if !isAbsolute {
+			_, path, _ = strings.Cut(line[:end], "/")
+		}
 		e.first = quotePath(path)
 	}
 }

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors/saver"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
@@ -50,14 +49,14 @@ func (c *cluster) expectOmission(want string) (id string) {
 
 func TestLongPathIsNamed(t *testing.T) {
 	withEachRestic(t, func(t *testing.T) {
-		const tooLong = `fff" has more than 3839 bytes`
+		const tooLong = `" has more than 3839 bytes`
 		for name, test := range map[string]struct {
 			length           int
 			omitted, warning string
 		}{
 			"the longest that is complete": {maxPathLength, "", ""},
 			"saved, but not restored":      {unix.PathMax - 1, tooLong, `are not restored, such as "plans/ddd`},
-			"not saved":                    {unix.PathMax + 500, "has more than 3839 bytes", `is incomplete: "plans/ddd`},
+			"not saved":                    {unix.PathMax + 500, tooLong, `is incomplete: "plans/ddd`},
 		} {
 			t.Run(name, func(t *testing.T) {
 				c, target := newCluster(t, "docs"), t.TempDir()
@@ -115,8 +114,9 @@ func TestNativeUnreadableFileIsNamed(t *testing.T) {
 		c.expectCondition("")
 
 		must(t, os.Remove(disk+"/file"))
-		_, err = c.owner.store.Save(t.Context(), saver.Job{Share: c.View().Share("docs"), Repository: c.r.Name})
-		if !errors.Is(err, cairn.ErrCorrupt) || !strings.Contains(fmt.Sprint(err), want) {
+		// Only restic 0.18 creates an empty backup.
+		empty, err := c.owner.store.Save(t.Context(), saver.Job{Share: c.View().Share("docs"), Repository: c.r.Name, Planned: true})
+		if !strings.Contains(fmt.Sprint(empty.Omitted, err), want) {
 			t.Errorf("without a readable file: %v", err)
 		}
 		c.change("docs")

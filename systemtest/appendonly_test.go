@@ -1,6 +1,7 @@
 package systemtest
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -31,7 +32,8 @@ func TestAppendOnlyRepository(t *testing.T) {
 
 		n.putFile(n.createShare("docs", "100MiB"), "file", []byte("good"))
 		n.createShare("gone", "100MiB")
-		n.runCairnLines("backup create gone --to vault\nbackup schedule docs 1w --keep 1 --to vault\ncluster backup-schedule 1w --keep 1 --to vault")
+		n.runCairnLines("backup create gone --to vault\nbackup schedule docs 1w --keep 1 --to vault")
+		n.planStateBackups(vault.files+"/passphrase")
 		n.awaitOutput("backup list vault docs", "docs@")
 		good := strings.TrimSpace(n.runCLI("backup", "list", "vault", "docs", "-o", "name").stdout)
 		// Each group gets two expired backups. The state's also gets a forged one from the future.
@@ -58,6 +60,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "is append-only")
 		n.mustSucceed(os.WriteFile(vault.files+"/stolen", []byte("the intruder's\n"), 0o600))
 		n.expectOutput("repository change-password vault --password-file "+vault.files+"/stolen", 0, "the old password works until")
+		n.planStateBackups(vault.files+"/new", "--new-passphrase")
 		n.expectOutput(add+"--append-only off", 0, "")
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "mark the repository as append-only")
 		n.runCairnLines("share delete docs --now --yes\ncluster backup-schedule never")
@@ -65,7 +68,29 @@ func TestAppendOnlyRepository(t *testing.T) {
 
 		n.runCairnLines(n.appendOnlyCommands("recover", append(paths, "docs@4bba301e", good)...))
 		n.expectRestoredFile("good")
+
+		// The states from before the attack still open with the owner's passphrase.
+		n.runOnVault(vault, `restic forget $(restic snapshots --json --tag cairn-state | jq -r 'max_by(.time).id')`)
+		server := n.Servers()[0]
+		n.mustSucceed(errors.Join(server.Kill(), os.RemoveAll(server.DataDir())))
+		restore := func(passphrase string) cliResult {
+			return n.runLocalCommand("", strings.Fields(fmt.Sprintf("cluster restore %s %s --config %s --dry-run --password-file %s/password --passphrase-file %[4]s/%s",
+				vault.location, vault.loginFlags(), server.File, vault.files, passphrase))...)
+		}
+		_, older, _ := strings.Cut(restore("passphrase").stderr, "add: ")
+		for _, o := range []cliResult{restore("new"), restore("passphrase " + older)} {
+			if o.code != 0 || older == "" {
+				t.Errorf("%s: exit %d: %s; the older state is %q", o.command, o.code, o.stderr, older)
+			}
+		}
 	})
+}
+
+// planStateBackups saves the state in the repository vault, and its passphrase in a file.
+func (n *networkCluster) planStateBackups(file string, flags ...string) {
+	var planned cairnv1.PlanStateBackupsResponse
+	n.mustRun(&planned, append(strings.Fields("cluster backup-schedule 1w --keep 1 --to vault"), flags...)...)
+	n.mustSucceed(os.WriteFile(file, []byte(planned.GetPassphrase()), 0o600))
 }
 
 func (n *networkCluster) expectRestoredFile(want string) {
