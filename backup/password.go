@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -46,7 +47,9 @@ func (r *Repository) AddPassword(ctx context.Context, password string) error {
 	if len(keys) >= maxKeys {
 		return fmt.Errorf("repository %s: has %d keys, and the cluster adds none beyond %d; remove unused ones with restic key remove: %w", r.Name, len(keys), maxKeys, cairn.ErrPrecondition)
 	}
-	if _, err := r.runRestic(ctx, resticCmd{args: []string{"key", "add", "--new-password-file", "/dev/stdin"}, stdin: strings.NewReader(password)}); err != nil {
+	if err := retryWhileLocked(ctx, func() error {
+		return r.runShared(ctx, resticCmd{args: []string{"key", "add", "--new-password-file", "/dev/stdin"}, stdin: strings.NewReader(password)})
+	}); err != nil {
 		return err
 	}
 	_, err = r.withPassword(password).Check(ctx)
@@ -69,10 +72,19 @@ func (r *Repository) RemoveOldPassword(ctx context.Context) error {
 		case id == removed:
 			return fmt.Errorf("repository %s: key %s was not removed; let node %s delete files there: %w", r.Name, id, r.Node, cairn.ErrPrecondition)
 		}
-		if err := r.runExclusive(ctx, resticCmd{args: []string{"key", "remove", id}}); err != nil {
+		if err := retryWhileLocked(ctx, func() error { return r.runExclusive(ctx, resticCmd{args: []string{"key", "remove", id}}) }); err != nil {
 			return err
 		}
 		removed = id
+	}
+}
+
+// retryWhileLocked outlasts a short backup, such as that of the state, which a new password causes.
+func retryWhileLocked(ctx context.Context, run func() error) error {
+	for start := time.Now(); ; {
+		if err := run(); !errors.Is(err, cairn.ErrBusy) || time.Since(start) > rewriteWait || pause(ctx, time.Second) != nil {
+			return err
+		}
 	}
 }
 

@@ -24,7 +24,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput(add+"--rest-user cairn --rest-password-file "+vault.files+"/password", exitPrecondition, "rejects the login")
 		n.expectOutput(add+"--append-only 1h", exitUsage, "from 1d to 3650d")
 		n.expectOutput(add+"--append-only 30d --members", exitUsage, "use two repositories")
-		n.expectOutput("repository add new "+vault.url+"/new "+vault.loginFlags(), 0, "keep its password")
+		n.expectOutput("repository add new "+vault.url+"/new "+vault.loginFlags(), 0, "n1:applied")
 		n.expectOutput("repository add new "+vault.url+"/other --relocate", exitPrecondition, "rejects the login")
 		n.expectOutput("repository remove new", 0, "")
 		n.runCairnLines(n.appendOnlyCommands("add", append(paths, "30d", "30d --password-file "+vault.files+"/password")...))

@@ -18,7 +18,7 @@ func TestPasswordChangeSurvivesCrashes(t *testing.T) {
 	withStorageServer(t, "restic", func(t *testing.T, n *networkCluster) {
 		n.mustSucceed(syscall.Mount("tmpfs", "/mnt", "tmpfs", 0, ""))
 		n.mustSucceed(os.CopyFS("/mnt/nas", os.DirFS("../backup/testdata/repository")))
-		n.mustSucceed(errors.Join(os.WriteFile("/mnt/old", []byte("secret\n"), 0o600), os.WriteFile("/mnt/new", []byte("\ufeffa new one\r\n"), 0o600)))
+		n.mustSucceed(errors.Join(os.WriteFile("/mnt/old", []byte("secret\n"), 0o600), os.WriteFile("/mnt/new", []byte("a new one\r\n"), 0o600)))
 		server, err := n.Prepare()
 		n.mustSucceed(err)
 		restic, err := exec.LookPath("restic")
@@ -33,6 +33,8 @@ stop before; %[1]s "$@" || exit; stop after
 		n.runCairnLines("repository add nas /mnt/nas --password-file /mnt/old\nbackup create docs --to nas")
 		const change = "repository change-password nas --password-file /mnt/new"
 		n.expectOutput("repository change-password other --password-file /mnt/new", exitNotFound, "restic key passwd")
+		n.mustSucceed(os.WriteFile("/mnt/marked", []byte("\ufeffa new one"), 0o600))
+		n.expectOutput("repository change-password nas --password-file /mnt/marked", exitUsage, "byte order mark")
 
 		for _, step := range []string{"/mnt/after-add", "/mnt/before-remove", "/mnt/after-remove"} {
 			n.mustSucceed(os.WriteFile(step, nil, 0o600))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -19,8 +20,11 @@ type RepositoryKeys interface {
 	RemoveOldRepositoryPassword(ctx context.Context, row *cairn.Setting) error
 }
 
-// The wait for all nodes to use a new password.
-const newPasswordTimeout, newPasswordPollInterval = time.Minute, 200 * time.Millisecond
+const (
+	passwordChangeTimeout = 4 * time.Minute
+	// The wait for all nodes to use a new password.
+	newPasswordTimeout, newPasswordPollInterval = time.Minute, 200 * time.Millisecond
+)
 
 // ChangeRepositoryPassword adds a key, commits its password, and then removes the old key. So the
 // committed password opens the repository after each step.
@@ -29,9 +33,12 @@ func (s *settingService) ChangeRepositoryPassword(ctx context.Context, req *pb.C
 	if err := cmp.Or(checkRepositoryName(name), checkSecretTexts(name, password)); err != nil {
 		return nil, err
 	}
-	if password == "" {
-		return nil, fmt.Errorf("repository %s: the new password is empty: %w", name, cairn.ErrInvalid)
+	// Restic drops a byte order mark from a password file, so the file would not open the repository.
+	if password == "" || strings.HasPrefix(password, "\ufeff") {
+		return nil, fmt.Errorf("repository %s: the new password is empty or starts with a byte order mark; save it as plain UTF-8: %w", name, cairn.ErrInvalid)
 	}
+	ctx, cancel := context.WithTimeout(ctx, passwordChangeTimeout)
+	defer cancel()
 	keys, ok := s.cfg.Settings.(RepositoryKeys)
 	if !ok {
 		return nil, fmt.Errorf("repository %s: this server cannot change its password: %w", name, cairn.ErrNotSupported)
