@@ -33,7 +33,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.putFile(n.createShare("docs", "100MiB"), "file", []byte("good"))
 		n.createShare("gone", "100MiB")
 		n.runCairnLines("backup create gone --to vault\nbackup schedule docs 1w --keep 1 --to vault")
-		n.planStateBackups(vault.files+"/passphrase")
+		n.planStateBackups(vault.files + "/passphrase")
 		n.awaitOutput("backup list vault docs", "docs@")
 		good := strings.TrimSpace(n.runCLI("backup", "list", "vault", "docs", "-o", "name").stdout)
 		// Each group gets two expired backups. The state's also gets a forged one from the future.
@@ -57,17 +57,34 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput("repository verify vault --accept-loss", 0, "verified")
 
 		// An administrator's login deletes all that it can.
+		attack := time.Now().UTC().Format(time.RFC3339Nano)
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "is append-only")
 		n.mustSucceed(os.WriteFile(vault.files+"/stolen", []byte("the intruder's\n"), 0o600))
-		n.expectOutput("repository change-password vault --password-file "+vault.files+"/stolen", 0, "the old password works until")
-		n.planStateBackups(vault.files+"/new", "--new-passphrase")
 		n.expectOutput(add+"--append-only off", 0, "")
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "mark the repository as append-only")
+		change := "repository change-password vault --password-file " + vault.files + "/stolen"
+		n.expectOutput(change, exitPrecondition, "the old one may still work")
+		n.expectOutput(add+"--append-only 1d", 0, "")
+		n.expectOutput(change, 0, "the old password works until")
+		n.planStateBackups(vault.files+"/stolen-passphrase", "--new-passphrase")
+		n.expectOutput("backup create docs --to vault", 0, "")
 		n.runCairnLines("share delete docs --now --yes\ncluster backup-schedule never")
 		n.awaitOutput("repository remove vault", "removed")
 
+		// The owner's password has survived. The server's login can still add files that restic rejects.
+		n.runOnVault(vault, `restic check; cd "$RESTIC_REPOSITORY"
+			for kind in keys locks snapshots index data/00; do
+				mkdir -p $kind
+				for i in $(seq 25); do echo junk >$kind/$(printf %064d $i); done
+			done`)
+
+		n.runOnVault(vault, n.appendOnlyCommands("clean", "2026-12-22T08:00:00Z", attack))
+		n.runOnVault(vault, "if restic snapshots --password-file "+vault.files+"/stolen; then exit 1; fi")
 		n.runCairnLines(n.appendOnlyCommands("recover", append(paths, "docs@4bba301e", good)...))
 		n.expectRestoredFile("good")
+		n.expectOutput("backup list vault -o name", 0, "^"+good+`\n$`)
+		n.planStateBackups(vault.files+"/new", "--new-passphrase")
+		n.awaitOutput("status", "is healthy")
 
 		// The states from before the attack still open with the owner's passphrase.
 		n.runOnVault(vault, `restic forget $(restic snapshots --json --tag cairn-state | jq -r 'max_by(.time).id')`)

@@ -176,6 +176,7 @@ func commandCases() []commandCase {
 		{role: administrator, line: "protocol disable smb", code: exitNotFound},
 		{role: administrator, line: "repository add nas /mnt/nas --dry-run"},
 		{role: administrator, line: "repository list"},
+		{role: administrator, line: "repository change-password nas --password-file /proc/sys/kernel/random/uuid", code: exitNotFound},
 		{role: administrator, line: "repository remove nas", code: exitNotFound},
 		{role: administrator, line: "config show"},
 		{role: administrator, line: "alert add pager --webhook https://hooks.example.com --dry-run"},

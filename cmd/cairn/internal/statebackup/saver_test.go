@@ -104,3 +104,23 @@ func TestSaver(t *testing.T) {
 		})
 	}
 }
+
+// The state has the salt, so the old passphrase would reveal the new one.
+func TestOldPassphraseEncryptsNoNewSalt(t *testing.T) {
+	f := &fixture{Machine: fsm.New()}
+	for _, c := range []fsm.Command{
+		&fsm.InitCluster{Cluster: cairn.Cluster{ID: "c-1", Name: "lab"}, Admin: cairn.User{Name: "admin", Role: cairn.UserAdmin}},
+		&fsm.PutSetting{Setting: cairn.Setting{Section: cairn.RepositorySection("offsite")}},
+		&fsm.PlanStateBackups{Plan: cairn.BackupPlan{When: "1h", Keep: "1", Repository: "offsite"}, Salt: "new"},
+	} {
+		if result, _ := f.Apply(t.Context(), fsm.Meta{}, c); result.Err != nil {
+			t.Fatal(result.Err)
+		}
+	}
+	saver := &Saver{Cluster: f, Passphrase: seal.Key("secret").StatePassphrase}
+	for salt, want := range map[string]error{"old": cairn.ErrBusy, "new": nil} {
+		if _, err := saver.encryptState(salt); !errors.Is(err, want) {
+			t.Errorf("with the salt %q: %v, want %v", salt, err, want)
+		}
+	}
+}
