@@ -28,7 +28,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput("repository add new "+vault.url+"/other --relocate", exitPrecondition, "rejects the login")
 		n.expectOutput("repository remove new", 0, "")
 		n.runCairnLines(n.appendOnlyCommands("add", append(paths, "30d", "30d --password-file "+vault.files+"/password")...))
-		n.expectOutput("export", 0, "append_only: 30d")
+		n.expectOutput("export --project *", 0, "append_only: 30d")
 
 		n.putFile(n.createShare("docs", "100MiB"), "file", []byte("good"))
 		n.createShare("gone", "100MiB")

@@ -97,7 +97,7 @@ func (a *App) newRepositoryChangePasswordCmd() *cobra.Command {
 	var passwordFile string
 	cmd := a.newCommand(commandSpec{
 		use: "change-password", args: []arg{{"NAME", completeSettings(cairn.KindRepository)}}, short: "Change the password of a repository",
-		features: withOutput | withDryRun,
+		features: withOutput | withDryRun | noDeadline,
 		long: `Change the password of a repository. Store the new one outside the cluster first. If the command fails or is interrupted,
 repeat it with the same password; backups and restores work meanwhile.
 
