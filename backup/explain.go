@@ -36,6 +36,9 @@ var legacyErrorPatterns = []struct {
 	{regexp.MustCompile(`(?m)^Fatal: wrong password or no key found$`), exitPassword},
 }
 
+// removalDeniedPattern omits locks, which even an append-only server must let restic remove.
+var removalDeniedPattern = regexp.MustCompile(`Remove\(<(snapshot|index|data|key)/.*(403 Forbidden|Access Denied)`)
+
 // translateResticError converts a failure of restic to an error that tells the user what to do.
 func (r *Repository) translateResticError(err error) error {
 	var exit *tool.ExitError
@@ -75,6 +78,8 @@ func (r *Repository) translateResticError(err error) error {
 		return fmt.Errorf("repository %s: restic on node %s: %s; check that ssh works there without a prompt: %w", r.Name, r.Node, summary, cairn.ErrPrecondition)
 	case strings.HasPrefix(r.Location, "rest:") && strings.Contains(summary, "401 Unauthorized"):
 		return fmt.Errorf("repository %s: %s rejects the login; add the repository with a user and a password of that server: %w", r.Name, r.Location, cairn.ErrPrecondition)
+	case removalDeniedPattern.Match(exit.Stderr):
+		return fmt.Errorf("repository %s: its server rejects deletions; let node %s delete files there, or mark the repository as append-only: %w", r.Name, r.Node, cairn.ErrPrecondition)
 	case code == exitIncomplete:
 		return r.unreadableFilesError(summary)
 	}

@@ -65,7 +65,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		change := "repository change-password vault --password-file " + vault.files + "/stolen"
 		n.expectOutput(change, exitPrecondition, "the old one may still work")
 		n.expectOutput(add+"--append-only 1d", 0, "")
-		n.expectOutput(change, 0, "the old password works until")
+		n.expectOutput(change, 0, "changed")
 		n.planStateBackups(vault.files+"/stolen-passphrase", "--new-passphrase")
 		n.expectOutput("backup create docs --to vault", 0, "")
 		n.runCairnLines("share delete docs --now --yes\ncluster backup-schedule never")

@@ -59,6 +59,8 @@ func TestNoRoleDeletesLockedSnapshot(t *testing.T) {
 			check("join a machine", cairn.UserAdmin, cairn.CauseNeedsNodeRoot, errorOf(api.Nodes().CreateNodeToken(ctx, &pb.CreateNodeTokenRequest{Name: "evil"})))
 			check("get the state's passphrase", cairn.UserAdmin, cairn.CauseNeedsNodeRoot,
 				errorOf(api.Cluster().PlanStateBackups(ctx, &pb.PlanStateBackupsRequest{When: "1h", Repository: "evil"})))
+			check("change that passphrase", cairn.UserAdmin, cairn.CauseNeedsNodeRoot,
+				errorOf(api.Cluster().PlanStateBackups(ctx, &pb.PlanStateBackupsRequest{When: "1h", Repository: "evil", NewPassphrase: true})))
 			check("choose the recovery passphrase", cairn.UserAdmin, cairn.CauseNeedsNodeRoot, errorOf(api.Cluster().LockCluster(ctx, &pb.LockClusterRequest{})))
 			check("replace the recovery passphrase", cairn.UserAdmin, cairn.CauseNeedsNodeRoot, errorOf(api.Cluster().ReplaceRecoveryKey(ctx, &pb.ReplaceRecoveryKeyRequest{})))
 			check("lower the maximum", cairn.UserAdmin, "", errorOf(api.Snapshots().SetMaxLock(ctx, &pb.SetMaxLockRequest{MaxLockSeconds: 1})))
