@@ -60,12 +60,14 @@ func TestAppendOnlyRepository(t *testing.T) {
 		attack := time.Now().UTC().Format(time.RFC3339Nano)
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "is append-only")
 		n.mustSucceed(os.WriteFile(vault.files+"/stolen", []byte("the intruder's\n"), 0o600))
+		n.useRestic(n.Servers()[0], preferNewRestic()) // Restic 0.14 retries each rejection for 45 s.
 		n.expectOutput(add+"--append-only off", 0, "")
 		n.expectOutput("backup delete vault "+good+" --yes", exitPrecondition, "mark the repository as append-only")
 		change := "repository change-password vault --password-file " + vault.files + "/stolen"
 		n.expectOutput(change, exitPrecondition, "the old one may still work")
 		n.expectOutput(add+"--append-only 1d", 0, "")
 		n.expectOutput(change, 0, "changed")
+		n.useRestic(n.Servers()[0], "restic")
 		n.planStateBackups(vault.files+"/stolen-passphrase", "--new-passphrase")
 		n.expectOutput("backup create docs --to vault", 0, "")
 		n.runCairnLines("share delete docs --now --yes\ncluster backup-schedule never")
@@ -90,15 +92,18 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.runOnVault(vault, `restic forget $(restic snapshots --json --tag cairn-state | jq -r 'max_by(.time).id')`)
 		server := n.Servers()[0]
 		n.mustSucceed(errors.Join(server.Kill(), os.RemoveAll(server.DataDir())))
-		restore := func(passphrase string) cliResult {
-			return n.runLocalCommand("", strings.Fields(fmt.Sprintf("cluster restore %s %s --config %s --dry-run --password-file %s/password --passphrase-file %[4]s/%s",
+		restore := func(passphrase string) (string, error) {
+			return runProgram(t.Context(), binary, strings.Fields(fmt.Sprintf("cluster restore %s %s --config %s --dry-run --password-file %s/password --passphrase-file %[4]s/%s",
 				vault.location, vault.loginFlags(), server.File, vault.files, passphrase))...)
 		}
-		_, older, _ := strings.Cut(restore("passphrase").stderr, "add: ")
-		for _, o := range []cliResult{restore("new"), restore("passphrase " + older)} {
-			if o.code != 0 || older == "" {
-				t.Errorf("%s: exit %d: %s; the older state is %q", o.command, o.code, o.stderr, older)
-			}
+		advice, err := restore("passphrase")
+		_, older, _ := strings.Cut(advice, "add: ")
+		if err == nil || older == "" {
+			t.Fatalf("with the old passphrase: %s, %v", advice, err)
+		}
+		for _, passphrase := range []string{"new", "passphrase " + older} {
+			_, err := restore(passphrase)
+			n.mustSucceed(err)
 		}
 	})
 }

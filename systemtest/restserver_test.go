@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
 )
 
@@ -55,10 +56,27 @@ func (n *networkCluster) startRESTServer() restServer {
 func (n *networkCluster) bypassProxyForRestic() {
 	server, err := n.Prepare()
 	n.mustSucceed(err)
-	restic, err := exec.LookPath("restic")
+	n.useRestic(server, "restic")
+}
+
+// useRestic makes a server run that program from now on, without the proxy.
+func (n *networkCluster) useRestic(server *local.Server, program string) {
+	restic, err := exec.LookPath(program)
 	n.mustSucceed(err)
 	n.mustSucceed(os.MkdirAll(server.ToolDir(), 0o700))
-	n.mustSucceed(os.WriteFile(filepath.Join(server.ToolDir(), "restic"), fmt.Appendf(nil, "#!/bin/sh\nNO_PROXY=%s exec %q \"$@\"\n", wires.Gate, restic), 0o700))
+	script := filepath.Join(server.ToolDir(), "restic")
+	n.mustSucceed(os.WriteFile(script+".new", fmt.Appendf(nil, "#!/bin/sh\nNO_PROXY=%s exec %q \"$@\"\n", wires.Gate, restic), 0o700))
+	n.mustSucceed(os.Rename(script+".new", script))
+}
+
+// preferNewRestic returns the restic 0.18 that .ci/run installs, or else the machine's.
+func preferNewRestic() string {
+	if cache, err := os.UserCacheDir(); err == nil {
+		if path, err := exec.LookPath(cache + "/cairn/restic/bin/restic"); err == nil {
+			return path
+		}
+	}
+	return "restic"
 }
 
 // runOnVault runs a script as the machine that expires the backups, and returns its output.
