@@ -48,6 +48,9 @@ func renderRow(v *View, c Change) string {
 			if r.NextCA != "" || r.CAFingerprint != "ab" {
 				text += fmt.Sprintf(" ca=%s next=%s", r.CAFingerprint, r.NextCA)
 			}
+			if r.Lock.RequestedAt != 0 {
+				text += fmt.Sprintf(" recovery=%s complete=%t", r.Lock.Recovery.Public, r.Lock.CompletedAt != 0)
+			}
 			return text
 		})
 	case TableNodes:
@@ -271,6 +274,9 @@ func renderNode(n *cairn.Node) string {
 	}
 	if n.Lost {
 		text += " lost"
+	}
+	if n.RecoveryKey != "" {
+		text += " recovery=" + n.RecoveryKey
 	}
 	if n.Incarnation != 0 {
 		text += fmt.Sprintf(" incarnation %ds", n.Incarnation/second)

@@ -141,7 +141,7 @@ func renderResult(r Result) string {
 func (s *story) parseCommand(line string) (Meta, Command) {
 	a := parseArgs(s.t, line)
 	var build func(*story, *args) Command
-	for _, set := range []map[string]func(*story, *args) Command{verbs, groupVerbs, lifecycleVerbs, rebuildVerbs, leaseVerbs, claimVerbs, annotationVerbs, networkVerbs, secondNetworkVerbs, snapshotLockVerbs, mirrorVerbs, scrubVerbs} {
+	for _, set := range []map[string]func(*story, *args) Command{verbs, groupVerbs, lifecycleVerbs, rebuildVerbs, leaseVerbs, claimVerbs, annotationVerbs, networkVerbs, secondNetworkVerbs, clusterLockVerbs, snapshotLockVerbs, mirrorVerbs, scrubVerbs} {
 		if build = set[a.verb]; build != nil {
 			break
 		}
