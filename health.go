@@ -172,7 +172,7 @@ func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
-	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace, LoopSync, LoopKeys:
+	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace, LoopSync, LoopKeys, LoopUnlock:
 		return HealthAtRisk
 	case LoopFlush:
 		return HealthUnavailable

@@ -129,19 +129,21 @@ func (f *secretFiles) missingLockError() error {
 	return fmt.Errorf("%s: is missing, so this node cannot start again: %w", f.path(fileLock), cairn.ErrCorrupt)
 }
 
-// Rebind makes secret, in place of the former one, open the node's data directory.
-func (i *Identity) Rebind(secret []byte) error {
+// Rebind makes secret, in place of the former one, open the node's data directory. It writes both
+// slots, so it also replaces a lock that is missing or damaged.
+func (i *Identity) Rebind(secret []byte, recovery cairn.RecoveryKey) error {
 	f := i.files
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	l, err := readLock(f.dir)
+	if f.key == nil {
+		return fmt.Errorf("node %s: is not locked: %w", i.Name, cairn.ErrPrecondition)
+	}
+	l, err := newLock(f.key, secret)
 	if err != nil {
 		return err
 	}
-	if l == nil || f.key == nil {
-		return fmt.Errorf("node %s: is not locked: %w", i.Name, cairn.ErrPrecondition)
-	}
-	if l.CommandSlot, err = seal.Key(secret).Seal(seal.CommandSlot, "", f.key); err != nil {
+	l.Recovery = recovery
+	if l.RecoverySlot, err = encryptForRecovery(f.key, recovery); err != nil {
 		return err
 	}
 	return f.writeLock(l)
@@ -161,7 +163,9 @@ func (f *secretFiles) lock(secret []byte, recovery cairn.RecoveryKey) error {
 	case !exists && key != nil:
 		return f.missingLockError()
 	case !exists:
-		l, key, err = newLock(secret)
+		key = make(Key, KeyBytes)
+		rand.Read(key)
+		l, err = newLock(key, secret)
 	case key == nil: // An earlier call has written the file, but has seen an error.
 		key, err = l.OpenWithSecret(secret)
 	}
@@ -183,17 +187,16 @@ func (f *secretFiles) lock(secret []byte, recovery cairn.RecoveryKey) error {
 	return f.encryptAll()
 }
 
-func newLock(secret []byte) (l *Lock, key Key, err error) {
+func newLock(key Key, secret []byte) (l *Lock, err error) {
 	if len(secret) == 0 {
-		return nil, nil, ErrNoUnlockCommand
+		return nil, ErrNoUnlockCommand
 	}
-	l, key = &Lock{Version: lockVersion}, make(Key, KeyBytes)
-	rand.Read(key)
+	l = &Lock{Version: lockVersion}
 	if l.CommandSlot, err = seal.Key(secret).Seal(seal.CommandSlot, "", key); err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	l.Check, err = seal.Key(key).Seal(seal.SecretFile, fileLock, []byte(encryptedHeader))
-	return l, key, err
+	return l, err
 }
 
 // writeLock overwrites the former slots, because a retired secret or passphrase would open them.

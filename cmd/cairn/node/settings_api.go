@@ -252,6 +252,9 @@ func (l *valueLister) add(key, docKey string, v reflect.Value) {
 		list, _ := json.Marshal(v.Interface()) // A list of strings has no errors.
 		value.Value = string(list)
 	}
+	if key == "unlock_command" {
+		value.Value = "(hidden)" // It may contain a token.
+	}
 	var setting *cairn.Setting
 	dot := strings.LastIndexByte(key, '.')
 	if dot >= 0 {

@@ -23,6 +23,9 @@ import (
 // startTimeout is the TimeoutStartSec of the packaged unit. It is longer than an attempt to unlock.
 const startTimeout = 3 * time.Minute
 
+// packagedPassphrase is the file that cairn-backup.service and the manual use.
+const packagedPassphrase = "/etc/cairn/passphrase"
+
 // Unlock returns a configuration with which this package can read a locked data directory. If the
 // unlock command fails, it uses the recovery passphrase, unless passphrase is nil.
 func (c Config) Unlock(ctx context.Context, passphrase func(cause error) (string, error)) (Config, error) {
@@ -154,6 +157,7 @@ func (n *Node) listUnprotected() (found []string) {
 	}
 	config := n.live.Load()
 	add("an administrator's key", DefaultAdminConfigPath(config.DataDir), RestoredAdminConfigPath(config.DataDir))
+	add("the passphrase of the cluster's backups", packagedPassphrase)
 	undone, _ := filepath.Glob(filepath.Join(config.DataDir, undonePrefix+"*")) // An error means a bad pattern.
 	add("the keys of an undone cluster", undone...)
 	if home, err := os.UserHomeDir(); err == nil {

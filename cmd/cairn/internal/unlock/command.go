@@ -1,5 +1,5 @@
 // Package unlock gets the key of a locked data directory, and keeps a running node locked. See
-// DESIGN.md.
+// cluster/DESIGN.md.
 package unlock
 
 import (

@@ -39,7 +39,7 @@ type Service struct {
 	Unprotected func() []string
 	Record      func(cairn.LoopID, error)
 
-	applied cairn.RecoveryKey // with which this process has completed Identity.Lock
+	applied cairn.RecoveryKey // with which this process has locked the node, and reported that
 
 	mu        sync.Mutex // serializes runs of the command, because a TPM has few sessions
 	nextCheck time.Time
@@ -81,15 +81,15 @@ func (s *Service) followCluster(ctx context.Context) bool {
 	err = id.Lock(recovery, func() ([]byte, error) { return s.Command().RunTwice(ctx) })
 	s.nextCheck = time.Time{}
 	s.mu.Unlock()
-	if err == nil {
-		s.applied = recovery
-	}
 	if err == nil && needsReport(v, v.Node(id.Node)) {
 		meta := fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(id.Node)}
 		result, failed := s.Cluster.Apply(ctx, meta, &fsm.ReportLocked{Node: id.Node, Recovery: recovery.Public})
 		if err = cmp.Or(failed, result.Err); errors.Is(err, cairn.ErrStale) {
 			return true // The passphrase has changed again.
 		}
+	}
+	if err == nil { // Not earlier: a report that has failed may be committed, and the failure must end.
+		s.applied = recovery
 	}
 	s.Record(cairn.LoopID{Loop: cairn.LoopUnlock, Instance: "lock"}, err)
 	return err == nil
@@ -152,7 +152,7 @@ func (s *Service) checkUnlock(ctx context.Context, request *peerv1.CheckUnlockRe
 		return err
 	}
 	s.nextCheck = time.Time{}
-	return s.Cluster.Identity().Rebind(secret)
+	return s.Cluster.Identity().Rebind(secret, s.Cluster.View().ClusterLock().Recovery)
 }
 
 // Describe returns the text of an error without its sentinel, for use inside another message.
