@@ -58,6 +58,12 @@ func TestFieldsThatLookSecretAreMarked(t *testing.T) {
 		"cairn.v1.Document.key":              "a name",
 		"cairn.peer.v1.ForeignObject.key":    "a sort key",
 		"cairn.peer.v1.JoinRequest.token_id": "the secret is another field",
+
+		"cairn.v1.Share.encryption_key_id":    "an ID",
+		"cairn.v1.Snapshot.encryption_key_id": "an ID",
+		"cairn.v1.Orphan.encryption_key_id":   "an ID",
+		"cairn.peer.v1.Orphan.key_id":         "an ID",
+		"cairn.v1.RotateKeyResponse.key_id":   "an ID",
 	}
 	var check func(protoreflect.MessageDescriptors)
 	check = func(messages protoreflect.MessageDescriptors) {
