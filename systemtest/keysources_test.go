@@ -26,24 +26,30 @@ type keySource struct {
 	env         string // variables that clevis needs, in the shell's syntax
 }
 
-// tang is Debian's Tang server on loopback.
+// tang is Debian's Tang server.
 type tang struct {
 	keySource
+	port   int
 	isDown atomic.Bool // makes it close each connection
 }
 
-// startTang starts a tangd for each connection, as its systemd socket does.
 func startTang(t *testing.T) *tang {
+	t.Helper()
+	return startTangAt(t, net.IPv4(127, 0, 0, 1))
+}
+
+// startTangAt starts a tangd for each connection, as its systemd socket does.
+func startTangAt(t *testing.T, address net.IP) *tang {
 	t.Helper()
 	const tangd = "/usr/libexec/tangd"
 	skipWithoutPrograms(t, "clevis tang", "clevis", tangd)
 	keys := t.TempDir()
-	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	listener, err := net.ListenTCP("tcp", &net.TCPAddr{IP: address})
 	if err != nil {
 		t.Fatal(err)
 	}
 	// The launcher sets a proxy.
-	server := &tang{keySource: keySource{"tang", fmt.Sprintf(`{"url":"http://%s"}`, listener.Addr()), "no_proxy=127.0.0.1"}}
+	server := &tang{keySource: keySource{"tang", fmt.Sprintf(`{"url":"http://%s"}`, listener.Addr()), "no_proxy=127.0.0.1"}, port: listener.Addr().(*net.TCPAddr).Port}
 	var running sync.WaitGroup
 	t.Cleanup(func() { _ = listener.Close(); running.Wait() })
 	running.Go(func() {
