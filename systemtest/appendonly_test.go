@@ -27,7 +27,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput("repository add new "+vault.url+"/new "+vault.loginFlags(), 0, "n1:applied")
 		n.expectOutput("repository add new "+vault.url+"/other --relocate", exitPrecondition, "rejects the login")
 		n.expectOutput("repository remove new", 0, "")
-		n.runCairnLines(n.appendOnlyCommands("add", append(paths, "30d", "30d --password-file "+vault.files+"/password")...))
+		n.runCairnLines(n.manualCommands("append-only", "add", append(paths, "30d", "30d --password-file "+vault.files+"/password")...))
 		n.expectOutput("export --project *", 0, "append_only: 30d")
 
 		n.putFile(n.createShare("docs", "100MiB"), "file", []byte("good"))
@@ -45,7 +45,7 @@ func TestAppendOnlyRepository(t *testing.T) {
 		n.expectOutput("repository verify vault", 0, "verified")
 		n.expectOutput("backup list vault -o name", 0, `^(\w+@\w+\n){6}$`)
 		n.expectOutput("share delete gone --now --yes", 0, "")
-		n.runOnVault(vault, n.appendOnlyCommands("expire"))
+		n.runOnVault(vault, n.manualCommands("append-only", "expire"))
 		n.expectOutput("repository verify vault --read-data", 0, "verified")
 		n.expectOutput("backup list vault -o name", 0, `^gone@\w+\n`+good+`\n$`)
 		n.awaitOutput("status", "is healthy")
@@ -80,9 +80,9 @@ func TestAppendOnlyRepository(t *testing.T) {
 				for i in $(seq 25); do echo junk >$kind/$(printf %064d $i); done
 			done`)
 
-		n.runOnVault(vault, n.appendOnlyCommands("clean", "2026-12-22T08:00:00Z", attack))
+		n.runOnVault(vault, n.manualCommands("append-only", "clean", "2026-12-22T08:00:00Z", attack))
 		n.runOnVault(vault, "if restic snapshots --password-file "+vault.files+"/stolen; then exit 1; fi")
-		n.runCairnLines(n.appendOnlyCommands("recover", append(paths, "docs@4bba301e", good)...))
+		n.runCairnLines(n.manualCommands("append-only", "recover", append(paths, "docs@4bba301e", good)...))
 		n.expectRestoredFile("good")
 		n.expectOutput("backup list vault -o name", 0, "^"+good+`\n$`)
 		n.planStateBackups(vault.files+"/new", "--new-passphrase")
@@ -165,7 +165,7 @@ func TestBucketWithObjectLock(t *testing.T) {
 			t.Errorf("deletion of a locked version: %v", err)
 		}
 
-		copyLine, rest, _ := strings.Cut(n.appendOnlyCommands("versions", "2026-12-22T08:00:00Z", before.UTC().Format(time.RFC3339), "vault:bucket", bucket, "file password", "file /mnt/password"), "\n")
+		copyLine, rest, _ := strings.Cut(n.manualCommands("append-only", "versions", "2026-12-22T08:00:00Z", before.UTC().Format(time.RFC3339), "vault:bucket", bucket, "file password", "file /mnt/password"), "\n")
 		rclone(copyLine)
 		n.runCairnLines(rest)
 		n.expectRestoredFile("good")

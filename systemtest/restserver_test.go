@@ -7,8 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"strings"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
@@ -85,23 +83,4 @@ func (n *networkCluster) runOnVault(s restServer, script string) string {
 	out, err := runProgram(n.t.Context(), "env", "RESTIC_REPOSITORY="+s.dir, "RESTIC_PASSWORD_FILE="+s.files+"/password", "RESTIC_CACHE_DIR="+s.files+"/cache", "sh", "-ec", script)
 	n.mustSucceed(err)
 	return out
-}
-
-// appendOnlyCommands returns a block of the manual, after the pairs of replacements.
-func (n *networkCluster) appendOnlyCommands(name string, replacements ...string) string {
-	page, err := os.ReadFile("../docs/operations/append-only.md")
-	n.mustSucceed(err)
-	block := regexp.MustCompile("(?s)<!-- append-only: " + name + " -->\n```sh\n(.*?)```").FindSubmatch(page)
-	if block == nil {
-		n.t.Fatalf("the manual has no commands %q", name)
-	}
-	return strings.NewReplacer(replacements...).Replace(string(block[1]))
-}
-
-// runCairnLines runs lines that start with "cairn ", and expects each to succeed.
-func (n *networkCluster) runCairnLines(lines string) {
-	n.t.Helper()
-	for line := range strings.Lines(lines) {
-		n.expectOutput(strings.TrimPrefix(line, "cairn "), 0, "")
-	}
 }
