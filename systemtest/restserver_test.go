@@ -27,7 +27,7 @@ func (s restServer) loginFlags() string {
 }
 
 // startRESTServer must precede the start of the cluster. It runs restic's own server, or rclone's
-// where that is not installed: Debian 12 and conda-forge lack it.
+// where that is not installed.
 func (n *networkCluster) startRESTServer() restServer {
 	const login = "a login: with/@%signs"
 	root, address := n.t.TempDir(), wires.Gate+":8000"
