@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	wires "github.com/cairn-storage/cairn/chaos/network"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -61,7 +62,7 @@ func (s *protectedSite) lockCluster() {
 	}
 	// The wrapping key of this volume is on the disks in the clear.
 	s.mustRun(nil, "protocol", "enable", "nbd")
-	s.createEncryptedType("early", "block")
+	s.createEncryptedType("early", cairn.FormatBlock)
 	s.mustRun(nil, "volume", "create", "early", "--size", "8MiB", "--type", "early")
 	s.planted.trackNodeKeys(s.Servers()[0])
 	s.runCairnLines(s.manualCommands("keys", "lock", "lock\n", "lock --passphrase-file "+s.writePassphrase()+"\n"))
@@ -183,7 +184,8 @@ func (s *protectedSite) recoverFromBackup() {
 	for _, replica := range share.GetReplicas() {
 		s.mustSucceed(s.AwaitUp(s.t.Context(), s.Server(replica.GetNode())))
 	}
-	s.runCairnLines(s.vaultCommands("recover", "docs@4bba301e", s.backup))
+	s.createEncryptedType("single", cairn.FormatFiles) // Only two nodes are left.
+	s.runCairnLines(s.vaultCommands("recover", "docs@4bba301e", s.backup+" --type single"))
 	s.expectFile("docs2", s.planted.text)
 	s.planted.searchServers()
 }
