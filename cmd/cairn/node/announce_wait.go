@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // announceTimeout limits the wait for a starting server to publish its pools to the cluster. When
@@ -38,7 +39,8 @@ func waitUntilPoolsPublished(ctx context.Context, member announcer) bool {
 // retryAfterPoolsPublished returns an interceptor that retries requests that arrive too soon after
 // startup. Until the server publishes its pools to the cluster, a request may fail for lack of a
 // suitable pool. The interceptor then waits for the publication and retries once. The retry is safe
-// because the rejected request changed nothing.
+// because the rejected request changed nothing. The verdict "healthy" is repeated too, because until
+// then the state describes the shares as they were before the restart.
 func retryAfterPoolsPublished(member announcer) grpc.UnaryServerInterceptor {
 	return func(ctx context.Context, request any, info *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (any, error) {
 		if member.Announced() || !strings.HasPrefix(info.FullMethod, "/cairn.v1.") {
@@ -46,7 +48,9 @@ func retryAfterPoolsPublished(member announcer) grpc.UnaryServerInterceptor {
 		}
 		response, err := handler(ctx, request)
 		cause := errs.FromStatus(err)
-		if (errors.Is(cause, cairn.ErrNotSupported) || errors.Is(cause, cairn.ErrCapacity)) && waitUntilPoolsPublished(ctx, member) {
+		verdict, _ := response.(*pb.GetHealthResponse)
+		isPremature := errors.Is(cause, cairn.ErrNotSupported) || errors.Is(cause, cairn.ErrCapacity) || verdict.GetHealth() == string(cairn.HealthHealthy)
+		if isPremature && waitUntilPoolsPublished(ctx, member) {
 			return handler(ctx, request)
 		}
 		return response, err

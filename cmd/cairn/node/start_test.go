@@ -21,6 +21,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/rpc/errs"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 const withDataDir = "data_dir = \"/d\"\n"
@@ -100,6 +101,23 @@ func TestRequestIsRetriedAfterPoolsArePublished(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestStartingServerDoesNotRepeatAnOldHealthyVerdict(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		member := new(fakeAnnouncer)
+		time.AfterFunc(time.Second, func() { member.Store(true) })
+		info := &grpc.UnaryServerInfo{FullMethod: pb.ClusterService_GetHealth_FullMethodName}
+		response, err := retryAfterPoolsPublished(member)(t.Context(), nil, info, func(context.Context, any) (any, error) {
+			if member.Announced() {
+				return &pb.GetHealthResponse{Health: "unavailable"}, nil
+			}
+			return &pb.GetHealthResponse{Health: "healthy"}, nil
+		})
+		if verdict, _ := response.(*pb.GetHealthResponse); verdict.GetHealth() != "unavailable" {
+			t.Errorf("got %v, %v", response, err)
+		}
+	})
 }
 
 // TestOnlyJournalLogsGetPriorityPrefix checks that log lines have a priority prefix if and only if
