@@ -43,6 +43,8 @@ func checkNodesForMirrors(v *fsm.View, share *cairn.Share, t *cairn.ShareType, r
 	case len(nodes) == 0:
 		what := fmt.Sprintf("%s: no node serves type %s over %s", share.Ref(), t.Name, share.Protocol)
 		return notServedError(v, share.Protocol, t.PutsFilesOnVolume(), what, cairn.ErrPrecondition)
+	case t.IsEncrypted() && len(nodes) <= minCopies: // No built-in type is encrypted.
+		advice += ", or use an encrypted type with fewer replicas"
 	case len(nodes) == 2 && minCopies > 1: // With fewer replicas, the failure of either node would stop it.
 		advice += ", or use " + NamePairType(v, share) + ", which continues when either of two nodes fails"
 	case len(nodes) == 1 && minCopies == 1: // A restore or an import cannot request a number.
