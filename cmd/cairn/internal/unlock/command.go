@@ -24,6 +24,10 @@ const (
 	maxMessage           = 200
 )
 
+// runAndCleanUp runs its argument, and then stops the rest of its own process group. With two Tang
+// servers, Clevis leaves the client of one that hangs, which would keep the output open.
+const runAndCleanUp = `/bin/sh -c "$1"; status=$?; trap '' TERM; kill -s TERM -- -$$; exit $status`
+
 // Command is a shell command that prints a secret.
 type Command string
 
@@ -37,7 +41,7 @@ func (c Command) Run(ctx context.Context) ([]byte, error) {
 	defer cancel()
 	machine := tool.NewMachine()
 	machine.MaxOutput = maxOutput
-	result, err := machine.Run(limited, tool.Cmd{Name: "/bin/sh", Args: []string{"-c", string(c)}, Dir: "/", Redact: []string{string(c)}})
+	result, err := machine.Run(limited, tool.Cmd{Name: "/bin/sh", Args: []string{"-c", runAndCleanUp, "sh", string(c)}, Dir: "/", Redact: []string{string(c)}})
 	secret := bytes.TrimSpace(result.Stdout)
 	switch exit, hasExited := errors.AsType[*tool.ExitError](err); {
 	case err != nil && ctx.Err() != nil:

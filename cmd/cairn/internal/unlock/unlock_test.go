@@ -31,7 +31,8 @@ func TestCommand(t *testing.T) {
 		"random output":         {"head -c 24 /dev/urandom | base64", "another secret each time"},
 		"failure":               {"echo no route >&2; exit 3 # " + testSecret, "exits with 3: no route"},
 		"failure after output":  {"echo " + testSecret + " | tee /dev/stderr; exit 1", "exits with 1"},
-		"signal":                {"kill -9 $$", "was killed"},
+		"signal":                {"kill -9 $$", "exits with 137"},
+		"child that hangs":      {"sleep 60 & echo " + testSecret, ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			secret, err := test.command.RunTwice(t.Context())
