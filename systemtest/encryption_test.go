@@ -92,6 +92,9 @@ func (p *plantedText) searchServers() {
 			}
 			return err
 		}))
+		if !server.Running() {
+			continue
+		}
 		descriptors, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", server.Pid()))
 		p.mustSucceed(err)
 		for _, path := range descriptors {
