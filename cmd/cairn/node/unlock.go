@@ -29,10 +29,11 @@ const packagedPassphrase = "/etc/cairn/passphrase"
 // Unlock returns a configuration with which this package can read a locked data directory. If the
 // unlock command fails, it uses the recovery passphrase, unless passphrase is nil.
 func (c Config) Unlock(ctx context.Context, passphrase func(cause error) (string, error)) (Config, error) {
-	lock, err := identity.ReadLock(c.DataDir)
+	lock, _ := identity.ReadLock(c.DataDir) // The caller reads the directory next, and explains any error.
 	if lock == nil || lock.Accepts(c.key) {
-		return c, nil // The caller reads the directory next, and explains any error.
+		return c, nil
 	}
+	var err error
 	if c.key, err = unlock.Command(c.UnlockCommand).Open(ctx, lock); err == nil {
 		return c, nil
 	}
