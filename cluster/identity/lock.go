@@ -125,6 +125,14 @@ func (i *Identity) CheckLockFile() error {
 	return err
 }
 
+// CheckStored reads the node's files as its next start would.
+func (i *Identity) CheckStored(key Key) error {
+	i.caFilesMu.Lock()
+	defer i.caFilesMu.Unlock()
+	_, err := Open(i.dataDir, key)
+	return err
+}
+
 func (f *secretFiles) missingLockError() error {
 	return fmt.Errorf("%s: is missing, so this node cannot start again: %w", f.path(fileLock), cairn.ErrCorrupt)
 }

@@ -114,7 +114,10 @@ func (s *Service) checkIfDue(ctx context.Context) {
 func (s *Service) checkLock(ctx context.Context) (isLocked bool, _ error) {
 	lock, err := identity.ReadLock(s.DataDir)
 	if lock != nil {
-		_, err = s.Command().Open(ctx, lock)
+		var key identity.Key
+		if key, err = s.Command().Open(ctx, lock); err == nil {
+			err = s.Cluster.Identity().CheckStored(key)
+		}
 	} else if err == nil {
 		err = s.Cluster.Identity().CheckLockFile()
 	}

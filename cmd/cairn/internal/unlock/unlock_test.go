@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
@@ -117,6 +119,13 @@ func TestRunningNodeNoticesThatItCouldNotStart(t *testing.T) {
 		if n.checkIfDue(n.Context()); !errors.Is(n.results[loop], step.want) {
 			t.Errorf("%s: got %v, want %v", step.command, n.results[loop], step.want)
 		}
+	}
+	if err := os.WriteFile(filepath.Join(n.DataDir, "identity", "keys.json"), []byte("junk"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	n.CheckSoon()
+	if n.checkIfDue(n.Context()); !errors.Is(n.results[loop], cairn.ErrCorrupt) {
+		t.Errorf("with a damaged key file: got %v", n.results[loop])
 	}
 }
 
