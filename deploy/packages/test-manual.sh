@@ -92,6 +92,20 @@ tail -n 1 demo.out
 END
 tail -n 1 "$output"
 
+step "a locked cluster"
+for name in n1 n2 n3; do
+  on "$name" <<<'head -c 32 /dev/urandom | base64 >/run/secret; sed -i "1i unlock_command = \"cat /run/secret\"" /etc/cairn/cairn.toml'
+done
+on n1 <<<'head -c 32 /dev/urandom | base64 >recovery; cairn cluster lock --passphrase-file recovery'
+cp "$work/n1/root/recovery" "$work/n3/root"
+on n3 <<'END'
+rm /run/secret
+systemctl restart --no-block cairn
+timeout 60 sh -c 'until systemctl status cairn | grep -q "Locked; waiting"; do sleep 1; done'
+cairn node unlock --passphrase-file recovery
+systemctl start cairn
+END
+
 step "the units"
 on n1 <<<'systemd-analyze verify --man=no cairn.service cairn-witness.service cairn-backup.service cairn-backup.timer'
 
