@@ -244,6 +244,8 @@ var eventTexts = map[string]string{
 	"share.revert_rejected":  "share %s was not reverted: %s",
 	"share.revert_failed":    "share %s does not go back: the replica that took over does not have the snapshot",
 	"share.revert_aborted":   "share %s is not reverted: %s",
+	"share.encrypted":        "share %s is encrypted",
+	"share.encrypted/kept":   "share %s is encrypted, but its snapshot %s is not, and stays because it is locked or in use",
 	"share.retype_failed":    "share %s keeps type %s: %s",
 	"share.retyped":          "share %s has type %s; it was %s",
 	"share.reverted":         "share %s is back at snapshot %s",

@@ -79,6 +79,7 @@ const (
 	ReasonIncomplete       Reason = "incomplete_data"
 	ReasonKeyUnavailable   Reason = "key_unavailable"
 	ReasonHostFenced       Reason = "host_fenced"
+	ReasonEncrypting       Reason = "encrypting"
 	ReasonConverting       Reason = "converting"
 	ReasonResuming         Reason = "resuming"
 	ReasonRestoring        Reason = "restoring"

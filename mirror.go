@@ -50,6 +50,8 @@ type MirrorSet struct {
 	// minimum number of replicas that the volume gets with it.
 	NextType     TypeID `json:",omitempty" since:"11"`
 	NextReplicas int64  `json:",omitempty" since:"11"`
+	// Encryption is set once a retype has requested to encrypt the volume.
+	Encryption EncryptionState `json:",omitzero" since:"11"`
 }
 
 // CacheLosses returns the loss counter of the primary, which includes the harmless ones.

@@ -41,6 +41,9 @@ type Snapshot struct {
 	// LockedFor is the sum of all its locks so far. In a request for a new snapshot, it is the
 	// duration of the first one.
 	LockedFor time.Duration `json:",omitempty" since:"11"`
+	// IsPartlyEncrypted marks a diverged or found snapshot that may have both plaintext and
+	// ciphertext. It cannot be read.
+	IsPartlyEncrypted bool `json:",omitempty" since:"11"`
 }
 
 // Ref returns a reference to the snapshot.

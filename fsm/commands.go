@@ -199,6 +199,8 @@ const (
 	OpReportScrub     Op = 171
 	OpReportChecksums Op = 172
 
+	OpAdvanceEncryption Op = 37
+
 	OpAdvanceConversion  Op = 175
 	OpReuniteShareServer Op = 177
 
@@ -420,6 +422,8 @@ var ops = map[Op]func() Command{
 
 	OpClaimMirrors:  func() Command { return new(ClaimMirrors) },
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
+
+	OpAdvanceEncryption: func() Command { return new(AdvanceEncryption) },
 
 	OpReportComparison:   func() Command { return new(ReportComparison) },
 	OpFinishVerification: func() Command { return new(FinishVerification) },

@@ -82,7 +82,7 @@ func Version(c Command) uint32 {
 		introduced = VerificationVersion
 	case OpUpdateUserGroup:
 		introduced = UserGroupsVersion
-	case OpSetWrappingKey, OpRewrapVolumeKeys:
+	case OpSetWrappingKey, OpRewrapVolumeKeys, OpAdvanceEncryption:
 		introduced = VolumeKeysVersion
 	case OpLockCluster, OpReplaceRecoveryKey, OpReportLocked:
 		introduced = clusterLockVersion

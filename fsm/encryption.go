@@ -35,7 +35,14 @@ func checkSameEncryption(s *cairn.Share, t *cairn.ShareType) error {
 	case s.IsEncrypted():
 		return wrapf(cairn.ErrPrecondition, "%s: is encrypted, and type %s is not; to decrypt it, restore a backup with that type", s.Ref(), t.Name)
 	}
-	return wrapf(cairn.ErrPrecondition, "%s: is not encrypted, and type %s is; restore a backup with that type", s.Ref(), t.Name)
+	return wrapf(cairn.ErrPrecondition, "%s: is not encrypted, and type %s is; only a retype from a synchronous type, such as %s, can encrypt it", s.Ref(), t.Name, localTypeOf(s))
+}
+
+func localTypeOf(s *cairn.Share) string {
+	if s.IsVolume() {
+		return cairn.LocalType
+	}
+	return cairn.LocalShareType
 }
 
 // CheckInheritedEncryption rejects a type that does not match the encryption of the data that a new
@@ -44,7 +51,9 @@ func (v *View) CheckInheritedEncryption(s *cairn.Share, t *cairn.ShareType, orph
 	key, source := orphan.Key, "the orphan"
 	if origin := v.Share(s.CopyOf); origin != nil {
 		key, source = origin.Key, origin.Ref().String()
-	} else if snap := v.Snapshot(s.Source); snap != nil {
+	} else if snap := v.Snapshot(s.Source); snap != nil && snap.IsPartlyEncrypted {
+		return "", wrapf(cairn.ErrPrecondition, "%s: may be only partly encrypted, so it cannot be read", snap.Ref())
+	} else if snap != nil {
 		key, source = snap.Key, snap.Ref().String()
 	} else if orphan.Epoch == 0 {
 		return "", nil

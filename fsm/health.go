@@ -32,6 +32,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		}
 		all = append(all, v.serviceConditions(s)...)
 		all = append(all, v.conversionConditions(s)...)
+		all = append(all, v.encryptionConditions(s)...)
 		all = append(all, v.refillConditions(s)...)
 		all = append(all, v.copiesConditions(s)...)
 		all = append(all, v.damageConditions(s)...)
@@ -329,7 +330,7 @@ func (v *View) possiblyUnhealthyIDs() (ids []string) {
 		ids = append(ids, string(r.Share))
 	}
 	for set := range scanRows(v.mirrorSets, "") {
-		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 || len(set.Scrub.Damage) > 0 || v.isPrimaryOutOfSpace(v.Share(set.Share)) {
+		if !set.HasEnoughCopies() || set.Scrub.Differences.Bytes > 0 || len(set.Scrub.Damage) > 0 || set.Encryption.IsPending() || v.isPrimaryOutOfSpace(v.Share(set.Share)) {
 			ids = append(ids, string(set.Share))
 		}
 	}

@@ -32,6 +32,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 			c.Task, c.To = s.nextTaskID(a), Placement{cairn.ReplicaID(a.takeValue("replica", "r-next")), cairn.PoolID(pool)}
 		}
 		c.DesiredReplicas, c.IsConversion, c.VerifiesFirst = int64(a.takeInt("desired")), a.hasFlag("convert"), a.hasFlag("verify")
+		c.Base = cairn.SnapshotID(a.takeValue("base", ""))
 		var mirrors []Placement
 		for pool := range strings.FieldsFuncSeq(a.takeValue("mirrors", ""), func(r rune) bool { return r == ',' }) {
 			mirrors = append(mirrors, Placement{cairn.ReplicaID("r-" + pool[:2]), cairn.PoolID(pool)})

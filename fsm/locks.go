@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"cmp"
+
 	"github.com/cairn-storage/cairn"
 )
 
@@ -77,7 +79,7 @@ func (v *View) shareIfTaskCanStart(id cairn.ShareID, kind cairn.TaskKind) (*cair
 	if s == nil {
 		return nil, notFoundError(cairn.KindShare, id)
 	}
-	if err := v.checkEffect(s, OperationOf(kind).effect); err != nil {
+	if err := cmp.Or(v.checkEffect(s, OperationOf(kind).effect), v.checkAllowedWhileEncrypting(s, kind)); err != nil {
 		return nil, err
 	}
 	return s, nil

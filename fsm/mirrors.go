@@ -264,7 +264,11 @@ func (tx *Tx) ejectMirrors(share *cairn.Share) {
 func (c *CreateShare) createMirrorSet(tx *Tx, share *cairn.Share) error {
 	t := tx.EffectiveType(share, tx.Type(share.Type))
 	if c.Found.IsOnVolume || c.Found.Key != "" {
-		return tx.adoptVolumeShare(share, t)
+		if err := tx.adoptVolumeShare(share, t); err != nil {
+			return err
+		}
+		c.Found.adoptEncryption(tx, share.ID)
+		return nil
 	}
 	if t.Replication != cairn.ReplicationSync {
 		return nil

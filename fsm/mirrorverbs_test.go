@@ -17,6 +17,18 @@ var mirrorVerbs = map[string]func(*story, *args) Command{
 	"rewrap": func(_ *story, a *args) Command {
 		return &RewrapVolumeKeys{Keys: []cairn.VolumeKey{{ID: cairn.VolumeKeyID(a.positionalArg(0)), WrappedBy: a.positionalArg(1), Wrapped: []byte("again")}}}
 	},
+	"advance-encryption": func(s *story, a *args) Command {
+		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
+		set := s.m.View().MirrorSet(r.Share)
+		c := &AdvanceEncryption{
+			Node: r.Node, Replica: r.ID, Base: set.Encryption.Base, From: cairn.EncryptionStage(a.positionalArg(1)),
+			IsDone: a.hasFlag("done"), Term: set.Term - uint64(a.takeInt("terms-behind")), Percent: int64(a.takeInt("percent")),
+		}
+		if code := a.takeValue("fault", ""); code != "" {
+			c.Fault = cairn.Fault{Code: cairn.FaultCode(code), Message: "the pool is full"}
+		}
+		return c
+	},
 	"claim": func(s *story, a *args) Command {
 		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
 		return &ClaimMirrors{Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Epoch: r.Epoch - uint64(a.takeInt("epochs-behind"))}
@@ -48,6 +60,9 @@ func renderMirrorSet(s *cairn.MirrorSet) string {
 	}
 	if s.Losses > 0 {
 		text += fmt.Sprintf(", losses %d", s.Losses)
+	}
+	if e := s.Encryption; e.Stage != "" {
+		text += fmt.Sprintf(", encryption %s with base %s", e.Stage, e.Base)
 	}
 	if s.NeedsRescan {
 		text += ", needs a rescan"

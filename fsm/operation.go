@@ -38,6 +38,8 @@ type Operation struct {
 	needsMirrors bool
 	// isRemoval tasks succeed when their share is deleted. All others fail then.
 	isRemoval bool
+	// canRunWhileEncrypting tasks take no snapshot and replace no data.
+	canRunWhileEncrypting bool
 	// hasNoShare is set if the task neither belongs to a share nor consists of subtasks that do.
 	hasNoShare bool
 

@@ -29,6 +29,9 @@ type Found struct {
 	IsOnVolume bool `json:",omitempty" since:"9"`
 	// Key is the key that the pool records for the orphan's data, or "".
 	Key cairn.VolumeKeyID `json:",omitempty" since:"11"`
+	// Base is set if the orphan was encrypted in place, and IsEncrypting if that is not complete.
+	Base         cairn.SnapshotID `json:",omitempty" since:"11"`
+	IsEncrypting bool             `json:",omitempty" since:"11"`
 }
 
 // FoundSnapshot describes a snapshot of an orphan. CutAt is its creation time, or 0 if unknown.
@@ -88,9 +91,10 @@ func (f *Found) recordSnapshots(tx *Tx, s *cairn.Share) error {
 		if err := tx.chargeQuota(s, cairn.Limits{Snapshots: 1, SnapshotBytes: s.Size}); err != nil {
 			return err
 		}
+		key, isUncertain := f.keyOfSnapshot(found)
 		putRow(tx, tx.snapshots, &cairn.Snapshot{
 			ID: found.ID, Share: s.ID, Project: s.Project, Name: found.Name, Size: s.Size, Status: cairn.StatusAvailable,
-			CreatedAt: cmp.Or(found.CutAt, tx.meta.At), Order: tx.nextSnapshotOrder(s.ID), Key: s.Key,
+			CreatedAt: cmp.Or(found.CutAt, tx.meta.At), Order: tx.nextSnapshotOrder(s.ID), Key: key, IsPartlyEncrypted: isUncertain,
 		})
 		putRow(tx, tx.instances, &cairn.SnapshotInstance{Snapshot: found.ID, Replica: s.Active, Want: cairn.Present, Have: cairn.Present})
 	}

@@ -50,6 +50,9 @@ func (tx *Tx) dropReplica(s *cairn.Share, r *cairn.Replica) {
 
 // dropShare removes a share and all its dependent rows, and releases its capacity and quota.
 func (tx *Tx) dropShare(s *cairn.Share) {
+	if tx.EncryptionOf(s.ID).IsPending() { // Its base would otherwise change the rows that remain.
+		tx.setEncryption(s.ID, cairn.EncryptionState{})
+	}
 	tx.refundQuota(s, cairn.Limits{Bytes: s.DesiredReplicas * tx.reservedSize(s)})
 	for _, r := range slices.Collect(tx.ReplicasOf(s.ID)) {
 		tx.dropReplica(s, r)
@@ -89,6 +92,7 @@ func (tx *Tx) dropSnapshot(snap *cairn.Snapshot) {
 	removeRow(tx, tx.snapshots, string(snap.ID))
 	tx.refundQuota(tx.Share(snap.Share), cairn.Limits{Snapshots: 1, SnapshotBytes: snap.Size})
 	tx.failGroupSnapshotOf(snap)
+	tx.failEncryptionWithoutBase(snap, true) // A restored state may be older than the first encrypted write.
 }
 
 // deriveShareFault derives the fault of a share from its active replica and that replica's node and

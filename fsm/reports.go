@@ -269,6 +269,9 @@ func (r *report) addDivergedSnapshot(keep cairn.Divergence, size int64) {
 		ID: keep.Snapshot, Name: r.unusedSnapshotName(fmt.Sprintf("diverged-%d", r.replica.Epoch)), Size: size, CreatedAt: r.meta.At,
 		Description: "written by an earlier active replica" + since + "; no other replica has it",
 	}
+	if row.IsPartlyEncrypted = r.EncryptionOf(r.share.ID).Stage == cairn.EncryptionRunning; row.IsPartlyEncrypted {
+		row.Description += "; it is only partly encrypted, and cannot be read"
+	}
 	r.storeDivergedSnapshot(&row)
 	r.emitEvent("share.diverged", row.Project, row.Ref(), r.share.Name, r.Node(r.replica.Node).Name, row.Name)
 }

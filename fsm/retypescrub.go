@@ -96,11 +96,12 @@ func (tx *Tx) cancelPostponedRetype(id cairn.ShareID) {
 
 func (tx *Tx) abortRetype(task *cairn.Task, state cairn.TaskState, fault cairn.Fault) {
 	tx.setNextType(task.Share, "", 0)
+	tx.withdrawEncryption(task.Share)
 	tx.endTask(task, state, fault)
 }
 
 func (tx *Tx) stopRetype(task *cairn.Task, c *StopTask) error {
-	if !tx.hasPostponedRetype(task.Share) {
+	if !tx.hasPostponedRetype(task.Share) && tx.EncryptionOf(task.Share).Stage != cairn.EncryptionRequested {
 		return notCancellableError(task)
 	}
 	return tx.cancelByAborting(task, c)

@@ -23,6 +23,8 @@ func allowOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; request the opposite"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 
@@ -44,6 +46,8 @@ func denyOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; request the opposite"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 
@@ -64,6 +68,8 @@ func setAccessOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; request the opposite"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 

@@ -27,6 +27,8 @@ func deleteOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; restore the share from the recycle bin"},
 		failover:  failoverReaction{text: "is blocked if the share has clients and cannot fail over"},
+
+		canRunWhileEncrypting: true,
 	}
 }
 
@@ -175,6 +177,7 @@ func (tx *Tx) checkNoSnapshots(s *cairn.Share) error {
 
 // deleteAllSnapshots deletes the snapshots of a share that is being deleted.
 func (tx *Tx) deleteAllSnapshots(s *cairn.Share) error {
+	tx.abandonEncryption(s.ID)
 	for _, snap := range slices.Collect(tx.SnapshotsOf(s.ID)) {
 		if _, err := (&DeleteSnapshot{ID: snap.ID}).apply(tx); err != nil {
 			return err

@@ -28,6 +28,8 @@ func moveOperation() *Operation {
 		abort:     (*Tx).abortMove,
 		cancel:    cancellation{"yes", (*Tx).stopMove},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 

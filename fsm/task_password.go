@@ -24,6 +24,8 @@ func passwordOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 

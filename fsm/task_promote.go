@@ -28,6 +28,8 @@ func promoteOperation() *Operation {
 		abort:       (*Tx).cancelPromotion,
 		cancel:      cancellation{"yes", (*Tx).stopPromotion},
 		failover:    failoverReaction{text: "fails", nodeDown: (*Tx).rollBackFromDownTarget, takeover: (*Tx).failOvertakenPromotion},
+
+		canRunWhileEncrypting: true,
 	}
 }
 

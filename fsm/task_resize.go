@@ -28,6 +28,8 @@ func extendOperation() *Operation {
 		abort:        (*Tx).abortResize,
 		cancel:       cancellation{"yes", (*Tx).cancelResize},
 		failover:     continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 

@@ -15,17 +15,17 @@ func retypeOperation() *Operation {
 	return &Operation{
 		Kind:      cairn.TaskRetype,
 		Runner:    RunByReplicas,
-		Steps:     []string{cairn.StepVerifying, "converting", string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
+		Steps:     []string{cairn.StepVerifying, "converting", stepEncrypting, string(MoveCopies), string(MoveHeld), string(MovePromotes), string(MoveRemoves)},
 		Activity:  "changing its type",
 		requests:  []Command{&RetypeShare{}, &CutOver{}},
-		succeeds:  "the share has the type, and a converted volume has its mirrors",
-		noReturn:  "the request, the end of its scrub, or that of its move",
+		succeeds:  "the share has the type, and a converted volume has its mirrors or is encrypted",
+		noReturn:  "the request, the end of its scrub or of its move, or its first encrypted write",
 		effect:    relocates,
 		lock:      noLock(),
 		progress:  (*View).deriveRetypeTaskState,
 		receiver:  targetReplica,
 		waitsFor:  (*View).waitsForConversion,
-		permanent: permanentFaults{text: "retries, but fails with its move, or if its scrub leaves damage"},
+		permanent: permanentFaults{text: "retries, but fails with its move, if its scrub leaves damage, or if an encryption cannot start"},
 		postponed: (*View).postponedRetype,
 		abort:     (*Tx).abortRetype,
 		cancel:    cancellation{"yes, while it is verifying or moving", (*Tx).stopRetype},
@@ -65,6 +65,8 @@ type RetypeShare struct {
 	VerifiesFirst bool `since:"11"`
 	// Key is a new key. It is used if the type is encrypted and the share is not.
 	Key *cairn.VolumeKey `json:",omitempty" since:"11"`
+	// Base is the ID for the snapshot that an encryption in place needs.
+	Base cairn.SnapshotID `json:",omitempty" since:"11"`
 }
 
 func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
@@ -75,12 +77,15 @@ func (c *RetypeShare) apply(tx *Tx) (string, error) {
 		return string(c.Share), c.postponeUntilScrubbed(tx, s)
 	}
 	tx.cancelPostponedRetype(c.Share)
+	if s := tx.Share(c.Share); s != nil && tx.EncryptsInPlace(s, tx.OfferedType(c.Type)) {
+		return string(c.Share), c.requestEncryption(tx, s)
+	}
 	return c.applyNow(tx)
 }
 
 func (c *RetypeShare) applyNow(tx *Tx) (string, error) {
 	kind := cairn.TaskRetype
-	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && tx.Move(c.Share).Running() {
+	if s := tx.Share(c.Share); s != nil && s.Type == c.Type && (tx.Move(c.Share).Running() || tx.EncryptionOf(s.ID).IsPending()) {
 		// The share already has the requested type, so a running move need not block the request.
 		// Check the locks as for TaskTransfer, a kind that may run during a move.
 		kind = cairn.TaskTransfer
@@ -328,6 +333,9 @@ func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool
 func (v *View) deriveRetypeTaskState(_ *cairn.Task, s *cairn.Share) derivedTaskState {
 	if v.hasPostponedRetype(s.ID) {
 		return runningTaskState(cairn.StepVerifying, s.Fault)
+	}
+	if e := v.EncryptionOf(s.ID); e.IsPending() {
+		return runningTaskState(describeEncryption(e), cmp.Or(s.Fault, e.Fault))
 	}
 	if set := v.MirrorSet(s.ID); set != nil {
 		wanted := set.TargetCopies

@@ -97,6 +97,8 @@ func (c *RevertShare) checkTarget(tx *Tx, share *cairn.Share, snap *cairn.Snapsh
 	switch newest := tx.newestSnapshot(c.ID); {
 	case snap.Diverged:
 		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s is diverged; create a %s from it instead", share.Ref(), snap.Name, share.Ref().Kind)
+	case snap.IsPartlyEncrypted:
+		return wrapf(cairn.ErrPrecondition, "%s: snapshot %s may be only partly encrypted, so it cannot be read", share.Ref(), snap.Name)
 	case snap.Key != share.Key:
 		return wrapf(cairn.ErrPrecondition, "%s: is encrypted, and snapshot %s is not; create a %s from it instead", share.Ref(), snap.Name, share.Ref().Kind)
 	case newest.ID != snap.ID && (c.NewestOnly || !tx.hasVersion(RevertToAnyVersion)):

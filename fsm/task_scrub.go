@@ -25,6 +25,8 @@ func scrubOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{"yes", (*Tx).cancelByAborting},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 

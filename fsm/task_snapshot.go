@@ -49,6 +49,8 @@ func deleteSnapshotOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 
@@ -235,7 +237,7 @@ func (c *DeleteSnapshot) apply(tx *Tx) (string, error) {
 	case old.Status == cairn.StatusDeleting:
 		return string(c.ID), nil
 	}
-	if err := tx.checkNotInGroupSnapshot(old); err != nil {
+	if err := cmp.Or(tx.checkNotInGroupSnapshot(old), tx.checkNotBase(old)); err != nil {
 		return "", err
 	}
 	if err := tx.checkSnapshotUnused(old); err != nil {
@@ -298,6 +300,7 @@ func (tx *Tx) startSnapshotRemoval(old *cairn.Snapshot, want cairn.Presence) {
 		wanted.Want = want
 		putRow(tx, tx.instances, &wanted)
 	}
+	tx.failEncryptionWithoutBase(old, false)
 }
 
 // ManageSnapshot adopts an existing snapshot of a share's data, named Object on the pool, as a

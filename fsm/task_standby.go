@@ -25,6 +25,8 @@ func addReplicaOperation() *Operation {
 		abort:     (*Tx).abortAddReplica,
 		cancel:    cancelByRequest("yes; the replica is removed", (*View).undoAddReplica),
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 
@@ -195,6 +197,8 @@ func (c *AddReplica) apply(tx *Tx) (string, error) {
 		return "", wrapf(cairn.ErrStale, "%s: lacks no replica", share.Ref())
 	case len(replicas) >= MaxReplicas && !c.IsRepair:
 		return "", wrapf(cairn.ErrPrecondition, "%s: already has %d replicas", share.Ref(), len(replicas))
+	case c.IsAsync && tx.EncryptionOf(share.ID).IsPending():
+		return "", beingEncryptedError(share)
 	case tx.IsMovingAcrossDrivers(share):
 		return "", wrapf(cairn.ErrBusy, "%s: is moving to a pool with another driver; add the replica after the move", share.Ref())
 	}

@@ -26,6 +26,8 @@ func transferOperation() *Operation {
 		abort:     (*Tx).endTask,
 		cancel:    cancellation{text: "no; request the opposite"},
 		failover:  continuesAfterFailover(),
+
+		canRunWhileEncrypting: true,
 	}
 }
 
