@@ -42,6 +42,9 @@ func (r *Replica) StartLog(ctx context.Context, file writelog.File) error {
 	return nil
 }
 
+// EraseLog makes the write log overwrite all data that it has had up to now.
+func (r *Replica) EraseLog(ctx context.Context) { r.log.Erase(ctx) }
+
 // StoredExtents returns the parts of a range that use space in the pool, or soon will.
 func (r *Replica) StoredExtents(ctx context.Context, part drivers.Range) ([]drivers.Range, error) {
 	if r.log.Status().IsBypassed { // Overwriting a logged block may then fill a hole.

@@ -74,6 +74,7 @@ func (d *Device) finishCheckpoint(ctx context.Context, err error) error {
 	}
 	d.mu.Unlock()
 	d.shrink(ctx, keep)
+	d.eraseIfDue(ctx)
 	return nil
 }
 

@@ -83,6 +83,7 @@ type Device struct {
 	// held while the file is written, and is taken second.
 	draining, appending semaphore
 	logSync, storeSync  syncer
+	erasures            atomic.Int64 // how many more times Erase overwrites the retired records
 
 	// These change only under both appending and mu.
 	file            File
