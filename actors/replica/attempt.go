@@ -90,7 +90,9 @@ func (a *attempt) runStepsUntilConverged(ctx context.Context) error {
 }
 
 func (a *attempt) planNextSteps(ctx context.Context) (decision, error) {
-	if err := a.checkRecordedKey(); err != nil {
+	if err := a.checkRecordedKey(); errors.Is(err, cairn.ErrStale) {
+		return decision{}, err
+	} else if err != nil {
 		return decision{steps: planUnexportAll(a.have), blocked: err}, nil
 	}
 	if a.isUnverifiedClone(a.results) {

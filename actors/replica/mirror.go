@@ -122,6 +122,10 @@ func (m *syncStrategy) planNextSteps(ctx context.Context) (decision, error) {
 	if volume != nil {
 		m.enableChecksums(ctx, volume)
 		m.loadKey(ctx, volume)
+		// The record must be complete before a step deletes the base.
+		if err := volume.recordKey(ctx, m.view, row.Share); err != nil {
+			return decision{blocked: err}, nil
+		}
 		m.refillBallast()
 		if err := m.continueClone(ctx, volume); err != nil {
 			return decision{}, err
@@ -149,6 +153,9 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 	}
 	if volume.keyErr != nil {
 		return volume.keyErr
+	}
+	if err := m.checkBase(ctx, volume); err != nil {
+		return err
 	}
 	volume.lead(row.Epoch, mirrorCluster{m.Actor, m.id, row.Epoch})
 	wait := time.Duration(0)
@@ -178,6 +185,7 @@ func (m *syncStrategy) applyRole(ctx context.Context, volume *mirrorVolume) (err
 		return snap == nil || !snap.Ready
 	}))
 	m.updatePrimary(m.id)
+	m.continueEncryption(volume)
 	return nil
 }
 
@@ -308,6 +316,8 @@ func (m *syncStrategy) performStep(ctx context.Context, s Step) (handled bool, e
 		return true, m.createSnapshotForCopy(ctx, s.Snapshot)
 	case !m.needsPrimary(s):
 		return false, nil
+	case m.isBaseStep(s):
+		return true, m.startEncryption(ctx)
 	case s.Op == OpResize:
 		// Check first, because the mirrors grow before the primary, and cannot shrink again.
 		if err := m.findMirrorVolume(m.id).CheckMaxSize(m.want.Replica.Want.Size); err != nil {

@@ -45,8 +45,10 @@ type mirrorVolume struct {
 	recordErr      error       // the same for the record of changes and the log
 	keyErr         error       // the same for the key
 	hasFailingSums atomic.Bool // whether the last poll found that they cannot be stored
-	// encryption is set before the replica first runs as the primary.
-	encryption atomic.Pointer[volume.Encryption]
+	key            atomic.Pointer[openedKey]
+	// encryption returns the layer for a term that has just started.
+	encryption func(context.Context) (volume.Encryption, error)
+	encrypting *volume.Primary // the last primary that got an encrypter; only the actor uses it
 
 	mu sync.Mutex
 	// leadEpoch is the epoch in which the replica runs as the primary, or 0.
@@ -128,6 +130,9 @@ func (a *Actor) openMirrorVolume(ctx context.Context, id cairn.ReplicaID, anyPoo
 	v := &mirrorVolume{
 		logger: a.cfg.Logger.With("replica", id), changed: make(chan struct{}), created: make(map[cairn.SnapshotID]bool),
 		wake: func() { a.cfg.Wake(actors.Key{Kind: cairn.KindReplica, ID: string(id)}) },
+	}
+	v.encryption = func(ctx context.Context) (volume.Encryption, error) {
+		return a.readEncryption(ctx, v, a.cfg.Viewer.View(), id)
 	}
 	cfg := volume.ReplicaConfig{
 		Store:  volume.Config{Pool: pool, Replica: id, Specs: a.findSpecs(id), Writers: a.mirrorWriters, Changed: v.recordChange, LostLog: v.wake},
@@ -323,7 +328,7 @@ func (v *mirrorVolume) lead(epoch uint64, cluster mirror.Cluster) {
 func (v *mirrorVolume) runTerms(ctx context.Context, cluster mirror.Cluster) {
 	for pause := time.Duration(0); ; {
 		start := time.Now()
-		err := v.Lead(ctx, cluster, *v.encryption.Load(), func(p *volume.Primary) { v.publish(ctx, p, nil) })
+		err := v.Lead(ctx, cluster, v.encryption, func(p *volume.Primary) { v.publish(ctx, p, nil) })
 		v.publish(ctx, nil, err)
 		if time.Since(start) > 2*maxLeadPause {
 			pause = 0

@@ -57,6 +57,8 @@ type observation struct {
 	MatchesRevertTarget bool
 	// MirrorHistory is read from the mirror metadata during a recovery. It is zero if there is none.
 	MirrorHistory cairn.ReplicaHistory
+	// Key is the key that the pool records for the data, or "".
+	Key cairn.VolumeKeyID
 	// HasWritesAfterBase is true if the data may have changed since the snapshot Want.Keep.Base.
 	// Such writes may exist on no other replica, so they must be saved in a snapshot before the
 	// replica is rolled back.
@@ -111,6 +113,11 @@ func (s *subject) observeStorage(ctx context.Context) (*observation, error) {
 	if s.isFrozenForRecovery() && s.want.Share.HasBlockReplicas() && have.isReady() && s.findMirrorVolume(s.id) == nil {
 		if have.MirrorHistory, _, err = volume.ReadHistory(ctx, pool, object); err != nil {
 			return nil, wrapPoolError("history", err)
+		}
+	}
+	if have.Object != nil {
+		if err := s.observeKey(ctx, pool, have); err != nil {
+			return nil, wrapPoolError("key", err)
 		}
 	}
 	if have.isReady() {

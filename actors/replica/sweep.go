@@ -70,6 +70,10 @@ func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm
 		if err != nil {
 			return fmt.Errorf("replica %s: %w", orphan.ID, err)
 		}
+		record, err := ReadKeyRecord(ctx, pool, orphan)
+		if err != nil {
+			return fmt.Errorf("replica %s: %w", orphan.ID, err)
+		}
 		label := ParseLabel(orphan.Label)
 		if share := cmp.Or(volume, label.Share); share != "" {
 			// If the state predates a conversion, its volumes have all later writes. The share cannot
@@ -78,7 +82,7 @@ func (s *Sweeper) searchPool(ctx context.Context, pool drivers.Pool, report *fsm
 			report.Orphans = append(report.Orphans, fsm.OrphanedReplica{
 				Replica: orphan.ID, Share: share, Term: history.Term, Epoch: orphan.Epoch,
 				IsAsync:    label.IsAsync && history.IsPartial, // A promotion makes it a complete mirror.
-				NeverAdopt: row != nil && (row.HasBlockReplicas() != (orphan.Format == cairn.FormatBlock) || !hasKeyOf(row, orphan)),
+				NeverAdopt: row != nil && (row.HasBlockReplicas() != (orphan.Format == cairn.FormatBlock) || !hasKey(row, record.Key)),
 			})
 		}
 	}

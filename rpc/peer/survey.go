@@ -62,12 +62,18 @@ func (s *Storage) listUnmanagedPoolObjects(ctx context.Context, request *peerv1.
 	return response, nil
 }
 
-// addOrphanHistories adds the histories of the orphans that are on a page.
+// addOrphanHistories adds the histories and the records of keys of the orphans that are on a page.
 func addOrphanHistories(ctx context.Context, pool drivers.Pool, page *peerv1.SurveyStorageResponse, orphans []drivers.Object) {
 	for _, listed := range page.GetObjects() {
 		i := slices.IndexFunc(orphans, func(o drivers.Object) bool { return string(o.ID) == listed.GetKey() })
 		if i < 0 || listed.GetOrphan() == nil {
 			continue
+		}
+		if record, err := replica.ReadKeyRecord(ctx, pool, orphans[i]); err != nil {
+			page.OrphansFault = fmt.Sprintf("replica %s: %v", orphans[i].ID, err)
+		} else {
+			listed.Orphan.KeyId, listed.Orphan.EncryptionBase = string(record.Key), string(record.Base)
+			listed.Orphan.Encrypting = record.Base != "" && !record.IsComplete
 		}
 		if h, share, err := replica.OrphanHistory(ctx, pool, orphans[i]); err != nil {
 			page.OrphansFault = fmt.Sprintf("replica %s: %v", orphans[i].ID, err)
@@ -98,7 +104,7 @@ func mergeOrphansIntoPage(page *peerv1.SurveyStorageResponse, orphans []drivers.
 
 func orphanToPB(o drivers.Object) *peerv1.ForeignObject {
 	label := replica.ParseLabel(o.Label)
-	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: label.Name, OnVolume: label.IsOnVolume, KeyId: string(replica.RecordedKey(o)), Sealed: o.Sealed, CreatedAt: replica.CreationTime(string(o.ID))}
+	orphan := &peerv1.Orphan{Epoch: o.Epoch, Label: label.Name, OnVolume: label.IsOnVolume, KeyId: string(label.Key), Sealed: o.Sealed, CreatedAt: replica.CreationTime(string(o.ID))}
 	slices.SortFunc(o.Snapshots, func(a, b drivers.SnapshotObject) int { return cmp.Compare(a.Order, b.Order) })
 	for _, snap := range o.Snapshots {
 		if id := string(snap.ID); snap.Ready {

@@ -100,6 +100,7 @@ func formatOfObject(o *peerv1.ForeignObject) cairn.Format {
 // orphaned object. The snapshots' names are lost, so they are named after their creation times.
 func orphanEpochAndSnapshots(o *peerv1.Orphan) fsm.Found {
 	found := fsm.Found{Epoch: o.GetEpoch(), IsOnVolume: o.GetOnVolume(), Key: cairn.VolumeKeyID(o.GetKeyId())}
+	found.Base, found.IsEncrypting = cairn.SnapshotID(o.GetEncryptionBase()), o.GetEncrypting()
 	names := make(map[string]int)
 	for _, snap := range o.GetSnapshots() {
 		if snap.GetInternal() {

@@ -66,7 +66,11 @@ func (d Decryption) decrypt(ctx context.Context, pool volume.Pool, id cairn.Repl
 	if err != nil {
 		return done, err
 	}
-	cipher, err := d.openCipher(object)
+	record, err := replica.ReadKeyRecord(ctx, pool, object)
+	if err != nil {
+		return done, err
+	}
+	cipher, err := d.openCipher(object, record.Key)
 	if err != nil {
 		return done, err
 	}
@@ -81,14 +85,13 @@ func (d Decryption) decrypt(ctx context.Context, pool volume.Pool, id cairn.Repl
 	} else if err != nil {
 		return done, err
 	}
-	if err := cmp.Or(volume.Decrypt(ctx, object, cipher, file), file.Sync(), file.Close()); err != nil {
+	if err := cmp.Or(volume.Decrypt(ctx, pool, object, record, cipher, file), file.Sync(), file.Close()); err != nil {
 		return done, errors.Join(err, os.Remove(d.File))
 	}
 	return done, nil
 }
 
-func (d Decryption) openCipher(object drivers.Object) (*crypt.Cipher, error) {
-	id := replica.RecordedKey(object)
+func (d Decryption) openCipher(object drivers.Object, id cairn.VolumeKeyID) (*crypt.Cipher, error) {
 	if id == "" {
 		return nil, fmt.Errorf("is not encrypted; replay its log, and read %s: %w", object.Root, cairn.ErrPrecondition)
 	}

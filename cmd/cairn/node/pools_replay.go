@@ -124,10 +124,15 @@ func listSynchronousReplicas(ctx context.Context, pool drivers.Pool, path string
 
 // replayReplica may return a loss together with an error.
 func replayReplica(ctx context.Context, pool volume.Pool, object drivers.Object, isForced bool) (ReplayedReplica, error) {
-	r := ReplayedReplica{Name: replica.ParseLabel(object.Label).Name, Path: object.Root, Key: replica.RecordedKey(object)}
+	r := ReplayedReplica{Name: replica.ParseLabel(object.Label).Name, Path: object.Root}
 	if err := checkNotOpen(object.Root); err != nil {
 		return r, err
 	}
+	record, err := replica.ReadKeyRecord(ctx, pool, object)
+	if err != nil {
+		return r, err
+	}
+	r.Key = record.Key
 	result, err := volume.ReplayLog(ctx, pool, object.ID, mirror.ReplayOptions{KeepLog: true})
 	isDamaged := errors.Is(err, mirror.ErrLogDamaged) || errors.Is(err, unix.EIO)
 	if isDamaged && isForced {

@@ -13,6 +13,7 @@ import (
 // reader decrypts the layer below.
 type reader struct {
 	below   block.Reader
+	base    block.Reader // nil unless the volume is being converted
 	cipher  *Cipher
 	buffers sync.Pool // of *[]byte
 }
@@ -69,6 +70,9 @@ func (d *reader) Read(ctx context.Context, p []byte, offset int64) error {
 func (d *reader) readSectors(ctx context.Context, p []byte, offset int64) error {
 	if err := d.below.Read(ctx, p, offset); err != nil {
 		return err
+	}
+	if d.base != nil {
+		return d.decryptChanged(ctx, p, offset)
 	}
 	d.cipher.Decrypt(p, offset)
 	return nil

@@ -3,8 +3,10 @@ package mirror
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/changes"
@@ -40,6 +42,37 @@ func (r *Replica) StartLog(ctx context.Context, file writelog.File) error {
 	}
 	r.stamps.coarsen()
 	return nil
+}
+
+// ApplyLogs makes the members write all completed changes from their logs to their stores. It fails
+// if one does not respond. One whose pool fails reports that itself, and tries again.
+func (p *Primary) ApplyLogs(ctx context.Context) error {
+	o := &op{kind: opFlush, isInternal: true}
+	if err := p.begin(ctx, o, nil); err != nil {
+		return err
+	}
+	p.mu.Lock()
+	links := p.linksWhere((*link).isEqual)
+	members := slices.DeleteFunc(slices.Clone(p.set.Peers), func(peer Peer) bool { return !peer.IsMember })
+	p.mu.Unlock()
+	var waits []func() ([]byte, error)
+	for _, l := range links {
+		waits = append(waits, l.ask(message{kind: kindCheckpoint}))
+	}
+	err := p.r.checkpoint(p.ctx)
+	if err != nil {
+		p.failDisk(err)
+	}
+	p.release(o)
+	hasAll := len(links) >= len(members)
+	for _, wait := range waits {
+		_, failure := wait()
+		hasAll = hasAll && failure == nil
+	}
+	if err == nil && !hasAll {
+		return fmt.Errorf("a mirror has not applied its write log: %w", cairn.ErrBusy)
+	}
+	return err
 }
 
 // EraseLog makes the write log overwrite all data that it has had up to now.

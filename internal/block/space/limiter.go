@@ -22,6 +22,8 @@ const (
 	uncertainAttempts = 3
 	// maxFileWrite is Samba's largest write. One that fails may leave that much space unused.
 	maxFileWrite = 8 << 20
+	// backgroundHeadroom is the space for new data that writes in the background leave to hosts.
+	backgroundHeadroom = 64 << 20
 )
 
 // Primary is what exporters use of mirror.Primary.
@@ -179,6 +181,19 @@ func (l *Limiter) write(ctx context.Context, r drivers.Range, write func() error
 		return write()
 	}
 	return l.runInOrder(ctx, r, false, func(q *request) error { return l.writeWhenPossible(ctx, q, r, write) })
+}
+
+// WriteInBackground calls write if every pool has space for it, and for hosts after it. Otherwise it
+// returns cairn.ErrNoSpace. So work that can wait neither stops hosts nor ejects a mirror.
+func (l *Limiter) WriteInBackground(bytes int64, write func() error) error {
+	pools := l.volume.Load().Pools
+	pools.MinCopies = len(pools.Gauges)
+	if pools.await(busyInterval).ForData < bytes+backgroundHeadroom {
+		return fmt.Errorf("a pool of its replicas is nearly full: %w", cairn.ErrNoSpace)
+	}
+	pools.beginWrite(bytes)
+	defer pools.endWrite(bytes)
+	return write()
 }
 
 // Zero implements block.Device.

@@ -227,3 +227,20 @@ func TestMeasurementOfSilentPoolExpires(t *testing.T) {
 		}
 	})
 }
+
+func TestBackgroundWritesLeaveSpaceForHosts(t *testing.T) {
+	for name, c := range map[string]struct {
+		free int64
+		want error
+	}{
+		"enough":         {2 * backgroundHeadroom, nil},
+		"only for hosts": {backgroundHeadroom, cairn.ErrNoSpace},
+	} {
+		runLimiter(t, name, Volume{}, Free{c.free, c.free}, func(t *testing.T, f *fixture) {
+			hasWritten := false
+			if err := f.WriteInBackground(1<<20, func() error { hasWritten = true; return nil }); !errors.Is(err, c.want) || hasWritten != (err == nil) {
+				t.Errorf("WriteInBackground() = %v; has written: %t", err, hasWritten)
+			}
+		})
+	}
+}

@@ -94,19 +94,12 @@ func CheckMetadata(ctx context.Context, pool drivers.Pool, owner cairn.ReplicaID
 // ReadHistory returns the history and the volume of a replica that is not open. Both are zero if it
 // has no metadata.
 func ReadHistory(ctx context.Context, pool drivers.Pool, owner drivers.Object) (cairn.ReplicaHistory, cairn.ShareID, error) {
-	object, err := pool.Stat(ctx, metadataPrefix+owner.ID)
-	switch {
-	case errors.Is(err, cairn.ErrNotFound), err == nil && !object.Ready:
-		return cairn.ReplicaHistory{}, "", nil
-	case err != nil:
-		return cairn.ReplicaHistory{}, "", fmt.Errorf("metadata: %w", err)
-	}
-	file, err := blockfile.Open(object.Root, true)
+	file, err := readMetadata(ctx, pool, owner.ID)
 	if err != nil {
-		return cairn.ReplicaHistory{}, "", fmt.Errorf("metadata: %w", err)
+		return cairn.ReplicaHistory{}, "", ignore(err, errNoMetadata)
 	}
 	defer file.Close()
-	return mirror.ReadHistory(Metadata{File: file}, owner.Size)
+	return mirror.ReadHistory(file, owner.Size)
 }
 
 // DeleteMetadata deletes a replica's metadata, checksums and log, if it has any. Checksums that a linked

@@ -3,9 +3,8 @@ package volume
 import (
 	"context"
 
-	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
-	"github.com/cairn-storage/cairn/internal/block/crypt"
+	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/mirror"
 	"github.com/cairn-storage/cairn/internal/block/space"
 )
@@ -17,34 +16,37 @@ type Primary struct {
 	control
 	// Limiter is the top layer for hosts, whose writes wait while the pools are full.
 	Limiter *space.Limiter
+
+	top     *layerSwitch
+	term    context.Context
+	endTerm context.CancelCauseFunc
+	// The gate of top guards these two.
+	encryption Encryption
+	base       block.Snapshot // nil unless encryption.Base is set
 }
 
 // control gives Primary the methods that manage mirrors, snapshots and scrubs. It is embedded one
 // level deeper than the top layer, whose methods therefore hide those that would bypass it.
 type control struct{ *mirror.Primary }
 
-// Encryption specifies the layer that encrypts a volume. The zero value means that it has none.
-type Encryption struct {
-	Cipher *crypt.Cipher
-	// IsPlain reports whether a snapshot was taken before the volume was encrypted.
-	IsPlain func(cairn.SnapshotID) bool
-}
-
-func (e Encryption) snapshotCipher(_ context.Context, id cairn.SnapshotID) (*crypt.Cipher, error) {
-	if e.IsPlain(id) {
-		return nil, nil
-	}
-	return e.Cipher, nil
-}
-
-// Lead is like mirror.Replica.Lead, but passes the primary with the layers above it.
-func (r *Replica) Lead(ctx context.Context, cluster mirror.Cluster, e Encryption, started func(*Primary)) error {
-	return r.Replica.Lead(ctx, cluster, func(p *mirror.Primary) {
-		var top space.Primary = p
-		if e.Cipher != nil {
-			top = crypt.NewPrimary(top, e.Cipher, e.snapshotCipher)
+// Lead is like mirror.Replica.Lead, but passes the primary with the layers above it. It calls
+// encryption after the cluster has granted the term, when no earlier one can start an encryption.
+func (r *Replica) Lead(ctx context.Context, cluster mirror.Cluster, encryption func(context.Context) (Encryption, error), started func(*Primary)) error {
+	ctx, end := context.WithCancelCause(ctx)
+	defer end(mirror.ErrStopped)
+	return r.Replica.Lead(ctx, cluster, func(below *mirror.Primary) {
+		top := newLayerSwitch(below)
+		p := &Primary{Primary: top, control: control{below}, top: top, term: ctx, endTerm: end}
+		p.Limiter = space.NewLimiter(top, loggedStore{r.store, r.Replica}, r.onFull)
+		e, err := encryption(ctx)
+		if err == nil {
+			err = top.exclusively(ctx, func() error { return p.setEncryption(ctx, e) })
 		}
-		started(&Primary{Primary: top, control: control{p}, Limiter: space.NewLimiter(top, loggedStore{r.store, r.Replica}, r.onFull)})
+		if err != nil {
+			end(err)
+			return
+		}
+		started(p)
 	})
 }
 

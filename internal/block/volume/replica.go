@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -35,6 +37,9 @@ type Replica struct {
 	log      *Log           // the same
 	reserve  *space.Reserve // nil if the pool has none
 	onFull   func()
+
+	recording sync.Mutex // orders the writes of keyRecord
+	keyRecord atomic.Pointer[KeyRecord]
 }
 
 // OpenReplica opens a replica that is ready and writable, and recovers it from its write log.
@@ -49,6 +54,9 @@ func OpenReplica(ctx context.Context, cfg ReplicaConfig) (_ *Replica, err error)
 		}
 	}()
 	if err := r.openReserve(ctx, cfg); err != nil {
+		return nil, err
+	}
+	if err := r.loadKeyRecord(); err != nil {
 		return nil, err
 	}
 	cfg.Store.Retry = r.metadata.Retry

@@ -1497,7 +1497,11 @@ type Orphan struct {
 	// True for a volume that has the file system of a share.
 	OnVolume bool `protobuf:"varint,7,opt,name=on_volume,json=onVolume,proto3" json:"on_volume,omitempty"`
 	// ID of the key that encrypts the data, or empty.
-	KeyId         string `protobuf:"bytes,8,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	KeyId string `protobuf:"bytes,8,opt,name=key_id,json=keyId,proto3" json:"key_id,omitempty"`
+	// ID of the last snapshot without encryption, if the data was encrypted in place.
+	EncryptionBase string `protobuf:"bytes,9,opt,name=encryption_base,json=encryptionBase,proto3" json:"encryption_base,omitempty"`
+	// True if that encryption is not complete.
+	Encrypting    bool `protobuf:"varint,10,opt,name=encrypting,proto3" json:"encrypting,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1586,6 +1590,20 @@ func (x *Orphan) GetKeyId() string {
 		return x.KeyId
 	}
 	return ""
+}
+
+func (x *Orphan) GetEncryptionBase() string {
+	if x != nil {
+		return x.EncryptionBase
+	}
+	return ""
+}
+
+func (x *Orphan) GetEncrypting() bool {
+	if x != nil {
+		return x.Encrypting
+	}
+	return false
 }
 
 // ReplicaHistory is what a replica's disk records about the age of its data. The numbers are
@@ -1845,7 +1863,7 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x04size\x18\x04 \x01(\x03R\x04size\x12\x14\n" +
 	"\x05unfit\x18\x05 \x01(\tR\x05unfit\x12\x10\n" +
 	"\x03key\x18\x06 \x01(\tR\x03key\x12-\n" +
-	"\x06orphan\x18\a \x01(\v2\x15.cairn.peer.v1.OrphanR\x06orphan\"\x95\x02\n" +
+	"\x06orphan\x18\a \x01(\v2\x15.cairn.peer.v1.OrphanR\x06orphan\"\xde\x02\n" +
 	"\x06Orphan\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12;\n" +
 	"\tsnapshots\x18\x02 \x03(\v2\x1d.cairn.peer.v1.OrphanSnapshotR\tsnapshots\x12\x14\n" +
@@ -1855,7 +1873,12 @@ const file_cairn_peer_v1_pool_proto_rawDesc = "" +
 	"\x06sealed\x18\x05 \x01(\bR\x06sealed\x127\n" +
 	"\ahistory\x18\x06 \x01(\v2\x1d.cairn.peer.v1.ReplicaHistoryR\ahistory\x12\x1b\n" +
 	"\ton_volume\x18\a \x01(\bR\bonVolume\x12\x15\n" +
-	"\x06key_id\x18\b \x01(\tR\x05keyId\"\xa5\x01\n" +
+	"\x06key_id\x18\b \x01(\tR\x05keyId\x12'\n" +
+	"\x0fencryption_base\x18\t \x01(\tR\x0eencryptionBase\x12\x1e\n" +
+	"\n" +
+	"encrypting\x18\n" +
+	" \x01(\bR\n" +
+	"encrypting\"\xa5\x01\n" +
 	"\x0eReplicaHistory\x12\x12\n" +
 	"\x04term\x18\x01 \x01(\x04R\x04term\x12\x18\n" +
 	"\asettled\x18\x02 \x01(\x04R\asettled\x12\x18\n" +
