@@ -239,6 +239,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "start the other storage nodes, and check the free space of this node's data directory; the node keeps trying: cairn node list"
 	case cairn.LoopStateBackup.Reason():
 		return "an administrator must repair the repository or the node's access to it; the leader keeps trying: cairn repository list"
+	case cairn.ReasonEncrypting:
+		return "wait; if it cannot continue, free space in its pools, and repair or remove replicas that are out of sync: cairn replica list " + target
 	case cairn.ReasonConverting:
 		return "wait for the conversion, or cancel its task: cairn why " + target
 	case cairn.ReasonHostFenced:

@@ -61,7 +61,7 @@ func (d proxyNodes) sharePB(v *fsm.View, s *cairn.Share, task *cairn.Task) *pb.S
 		out.TypeId = string(t.ID())
 	}
 	out.OfferedUntil, out.MinCopies = formatTimestamp(s.Offer.Until), minCopiesOf(v, s.ID)
-	out.Scrub, out.EncryptionKeyId = scrubPB(v, s.ID), string(s.Key)
+	out.Scrub, out.EncryptionKeyId, out.Plaintext = scrubPB(v, s.ID), string(s.Key), plaintextOf(v, s)
 	out.BackupSchedule, out.BackupScheduleInheritedFrom = resolveBackupSchedule(v, s)
 	for r := range v.ReplicasOf(s.ID) {
 		if pool := v.Pool(r.Pool); pool != nil && pool.HasLinearHistory() {

@@ -20,6 +20,7 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 		}
 	}
 	task, replica, response := cairn.TaskID(newID()), cairn.ReplicaID(newID()), &pb.RetypeShareResponse{}
+	base := cairn.SnapshotID(newID())
 	var backupNotes []string
 	var before *fsm.View
 	out, found, err := s.commitShareCommand(ctx, req.GetMutation(), req.GetShare(), req.GetProject(),
@@ -40,6 +41,12 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 			if !share.IsEncrypted() {
 				var err error
 				if c.Key, err = s.newKeyFor(ctx, shareType); err != nil {
+					return nil, err
+				}
+			}
+			if v.EncryptsInPlace(share, shareType) {
+				c.Base = base
+				if err := s.checkSpaceForEncryption(ctx, v, share); err != nil {
 					return nil, err
 				}
 			}
@@ -81,6 +88,9 @@ func (s *shareService) RetypeShare(ctx context.Context, req *pb.RetypeShareReque
 	c := out.cmd.(*fsm.RetypeShare)
 	if before != nil && found != nil {
 		response.Notes = retypeMarginNotes(before, found, c)
+		if c.Base != "" {
+			response.Notes = append(response.Notes, encryptionNotes(before, before.Share(c.Share))...)
+		}
 	}
 	if c.To.Pool != "" {
 		response.Pool = poolName(out.view, c.To.Pool)

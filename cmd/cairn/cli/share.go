@@ -53,9 +53,17 @@ var shareView = view[*pb.Share]{
 		{Header: "RESTRICTIONS", Wide: true, Cell: formatRestrictions},
 		{Header: "REDUNDANCY", Wide: true, Cell: formatRedundancy},
 		{Header: "BACKUPS", Wide: true, Cell: formatShareBackups},
-		{Header: "ENCRYPTED", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return formatBool(s.GetEncryptionKeyId() != "") }},
+		{Header: "ENCRYPTED", Wide: true, Cell: formatEncryption},
 		{Header: "LOCKED-UNTIL", Wide: true, omitIfEmpty: true, Cell: lockedUntilColumn[*pb.Share]().Cell},
 	},
+}
+
+func formatEncryption(_ formatter, s *pb.Share) string {
+	text := formatBool(s.GetEncryptionKeyId() != "")
+	for _, place := range s.GetPlaintext() {
+		text += "\nplaintext remains in " + place
+	}
+	return text
 }
 
 var replicaView = view[*pb.Replica]{

@@ -152,7 +152,9 @@ type Share struct {
 	EncryptionKeyId string `protobuf:"bytes,80,opt,name=encryption_key_id,json=encryptionKeyId,proto3" json:"encryption_key_id,omitempty"`
 	// When the last lock of its snapshots ends (RFC 3339); empty if none has a lock. If the share is
 	// deleted, it stays restorable until then, and counts against quotas.
-	LockedUntil   string `protobuf:"bytes,85,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
+	LockedUntil string `protobuf:"bytes,85,opt,name=locked_until,json=lockedUntil,proto3" json:"locked_until,omitempty"`
+	// Where plaintext may remain if a retype has encrypted the share, as phrases for people.
+	Plaintext     []string `protobuf:"bytes,81,rep,name=plaintext,proto3" json:"plaintext,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -598,6 +600,13 @@ func (x *Share) GetLockedUntil() string {
 		return x.LockedUntil
 	}
 	return ""
+}
+
+func (x *Share) GetPlaintext() []string {
+	if x != nil {
+		return x.Plaintext
+	}
+	return nil
 }
 
 // Scrub describes the comparisons of a synchronous volume's replicas.
@@ -4714,7 +4723,7 @@ var File_cairn_v1_share_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_share_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\x93\x12\n" +
+	"\x14cairn/v1/share.proto\x12\bcairn.v1\x1a\x15cairn/v1/access.proto\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/filecopy.proto\"\xb1\x12\n" +
 	"\x05Share\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x18\n" +
 	"\aproject\x18\x02 \x01(\tR\aproject\x12\x12\n" +
@@ -4786,7 +4795,8 @@ const file_cairn_v1_share_proto_rawDesc = "" +
 	"durability\x12+\n" +
 	"\x0fwarn_at_percent\x18G \x01(\x05H\x01R\rwarnAtPercent\x88\x01\x01\x12*\n" +
 	"\x11encryption_key_id\x18P \x01(\tR\x0fencryptionKeyId\x12!\n" +
-	"\flocked_until\x18U \x01(\tR\vlockedUntil\x1a;\n" +
+	"\flocked_until\x18U \x01(\tR\vlockedUntil\x12\x1c\n" +
+	"\tplaintext\x18Q \x03(\tR\tplaintext\x1a;\n" +
 	"\rMetadataEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a>\n" +
