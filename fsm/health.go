@@ -19,7 +19,8 @@ const poolCritical = 95
 
 // ShareConditions returns the health problems of a share or volume, worst first.
 func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
-	if s.Bin.Closed && s.Status != cairn.StatusDeleting { // A share in the recycle bin reports no health conditions.
+	// A share in the recycle bin reports no health conditions, unless locks promise its data.
+	if s.Bin.Closed && !s.Bin.HasLocks && s.Status != cairn.StatusDeleting {
 		return nil
 	}
 	var all []cairn.Condition
