@@ -23,6 +23,13 @@ func (c *cluster) runCairnLines(lines string) {
 	c.t.Helper()
 	for line := range strings.Lines(strings.ReplaceAll(lines, "\\\n", "")) {
 		line, _, _ = strings.Cut(line, " # ")
-		c.expectOutput(strings.TrimPrefix(line, "cairn "), 0, "")
+		line = strings.TrimPrefix(line, "cairn ")
+		if first, fallback, hasFallback := strings.Cut(line, " || cairn "); hasFallback {
+			if c.runCLI(strings.Fields(first)...).code == 0 {
+				continue
+			}
+			line = fallback
+		}
+		c.expectOutput(line, 0, "")
 	}
 }
