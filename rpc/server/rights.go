@@ -177,7 +177,7 @@ func (c caller) authoriseMethod(v *fsm.View, method string) (*caller, error) {
 		return nil, fmt.Errorf("user %s: %s issues a credential, so it needs the user's client certificate: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
 	}
 	if revealsClusterKeys(method) && v.HasLocks() && !c.claim.isLocalRoot {
-		return nil, cairn.CauseNeedsNodeRoot.Wrap(fmt.Errorf("%s gives access to the cluster's keys, so it needs root on a node while snapshots are locked: %w", shortMethodName(method), cairn.ErrPrecondition))
+		return nil, cairn.CauseNeedsNodeRoot.Wrap(fmt.Errorf("request: gives access to the cluster's keys, so it needs root on a node while snapshots are locked: %w", cairn.ErrPrecondition))
 	}
 	if needsLogin(method) && !c.claim.isLogin() {
 		return nil, fmt.Errorf("user %s: %s can give lasting access, so it needs a client certificate or a password login: %w", user.Name, shortMethodName(method), cairn.ErrDenied)
