@@ -8,6 +8,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
+	"github.com/cairn-storage/cairn/internal/seal"
 )
 
 func TestNewKeyIsSavedBeforeTheScheduleIsDue(t *testing.T) {
@@ -24,7 +25,7 @@ func TestNewKeyIsSavedBeforeTheScheduleIsDue(t *testing.T) {
 			t.Helper()
 			ctx, cancel := context.WithTimeout(t.Context(), duration)
 			defer cancel()
-			(&Saver{Cluster: f, Passphrase: "secret", Open: func(context.Context, string) (Repository, error) { return f, nil }, Report: func(error) {}}).Run(ctx)
+			(&Saver{Cluster: f, Passphrase: seal.Key("secret").StatePassphrase, Open: func(context.Context, string) (Repository, error) { return f, nil }, Report: func(error) {}}).Run(ctx)
 			if len(f.states) != want {
 				t.Fatalf("got the states %v, want %d", f.states, want)
 			}
