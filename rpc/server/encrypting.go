@@ -80,7 +80,8 @@ func plaintextCopies(v *fsm.View, share *cairn.Share) (places []string) {
 	if share.Source != "" {
 		places = append(places, "the source that it was cloned from")
 	}
-	return places
+	// The state cannot name these: a copy has no link to it, and a clone loses that with its snapshot.
+	return append(places, "any unencrypted copy, restored backup, or clone of a deleted snapshot")
 }
 
 // listSome names the first few items.
