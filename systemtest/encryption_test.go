@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -193,7 +194,7 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 		want     []byte
 	}{
 		{[]string{"volume move db"}, 1, "db", image},
-		{[]string{"replica add volume/db --async"}, 2, "db", image},
+		{[]string{"replica add volume/db"}, 2, "db", image},
 		{[]string{"volume promote db", "volume scrub db"}, 2, "db", image},
 		{[]string{"volume create clone --from-snapshot db/old"}, 2, "clone", old},
 		{[]string{"volume create copy --from db"}, 2, "copy", image},
@@ -212,6 +213,17 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 		t.Error("only clones must share a key")
 	}
 	c.runCLI("backup", "restore", local.Repository, "volume/db", "--as", "plain", "--type", "volume").expectFailure(t, exitPrecondition, "--allow-unencrypted")
+
+	var added cairnv1.ReplicaSync
+	c.mustRun(&added, "replica", "add", "volume/imported", "--async")
+	c.waitUntil(syncTimeout, "the standby's first sync point", func(ctx context.Context) (bool, error) {
+		api, err := c.API()
+		c.mustSucceed(err)
+		list, err := api.Replicas().ListReplicas(ctx, &cairnv1.ListReplicasRequest{Share: "volume/imported"})
+		return slices.ContainsFunc(list.GetReplicas(), func(r *cairnv1.ReplicaSync) bool { return r.GetReplica().GetAsync() && r.GetLagMs() >= 0 }), err
+	})
+	c.mustRun(nil, "volume", "promote", "imported", "--force", "--to", added.GetReplica().GetId(), "--yes")
+	c.expectImage("imported", image)
 
 	v.awaitInSync()
 	for _, server := range c.Servers()[:2] {
