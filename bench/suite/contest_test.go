@@ -59,6 +59,7 @@ type contest struct {
 	cairn           cairnSystem
 	contestants     []*contestant // Cairn first, then the peer
 	fs              fileSystem
+	setup           string // describes the disks and the peer
 	rounds, seconds int
 	turnMiB         int // if set, ends the turns of Cairn instead of the time
 }
@@ -69,7 +70,7 @@ func (r *report) startContest(b *testing.B, fs fileSystem, memoryMiB int) contes
 	if _, err := exec.LookPath("ceph-osd"); err != nil {
 		b.Skip("needs the packages ceph-mon, ceph-osd and ceph-common")
 	}
-	c := contest{report: r, fs: fs, rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 3), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
+	c := contest{report: r, fs: fs, setup: describeSetup(b, fs), rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 3), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
 	add := func(name string, start func(launcher string) blockSystem) {
 		one, launcher := &contestant{name: name, volumes: map[string]blockVolume{}}, ""
 		if memoryMiB > 0 {
@@ -160,7 +161,7 @@ func (c contest) compare(b *testing.B, job blockJob) {
 	newRow := func(peer string, theirs []blockSample, goal goal) row {
 		one := row{
 			title: "synchronous volume, " + job.title + c.fs.titleSuffix + ": rate against " + peer, unit: "×", goal: goal, missAnchor: mirrorsAnchor,
-			detail: fmt.Sprintf("%s; %s: %s; %s%s; %s", formatBlockSamples(samples[0]), peer, formatBlockSamples(theirs), turns, job.note, describeSetup(b, c.fs)),
+			detail: fmt.Sprintf("%s; %s: %s; %s%s; %s", formatBlockSamples(samples[0]), peer, formatBlockSamples(theirs), turns, job.note, c.setup),
 		}
 		for i, ours := range samples[0] {
 			one.figures = append(one.figures, ours.perSecond/theirs[i].perSecond)

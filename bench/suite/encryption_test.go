@@ -9,7 +9,7 @@ func (r *report) benchEncryption(b *testing.B) {
 	encrypted := cairnSystem{plain.Cluster, "encrypted"}
 	plain.with(b).runCLI("type", "create", encrypted.typeName, "--format", "block", "--spec", "encrypted=true",
 		"--spec", "replication_type=sync", "--spec", "default_replicas=3", "--spec", "failover=auto", "--spec", "snapshot_support=true")
-	c := contest{report: r, cairn: encrypted, fs: fs, rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 5), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
+	c := contest{report: r, cairn: encrypted, fs: fs, setup: fs.description, rounds: roundsFromEnv(b, "CAIRN_BENCH_ROUNDS", 5), seconds: sizeFromEnv(b, "CAIRN_BENCH_SECONDS", 1, 10)}
 	volumes := map[*contestant]blockVolume{}
 	for _, one := range []*contestant{{blockSystem: encrypted, name: "Cairn"}, {blockSystem: plain, name: "no encryption"}} {
 		one.volumes = map[string]blockVolume{}
