@@ -242,7 +242,7 @@ func (c *ResumeRefill) apply(tx *Tx) (string, error) {
 func refillFault(t *cairn.Task) cairn.Fault {
 	fault := t.Fault
 	if fault.Message == noBackupText && t.Repository != "" {
-		fault.Message = "its newest backup in repository " + t.Repository + " is empty, missing or wrongly dated; choose a backup"
+		fault.Message = "its newest backup in repository " + t.Repository + " is empty, incomplete, missing or wrongly dated, or the state lacks its encryption; choose a backup"
 	}
 	return fault
 }

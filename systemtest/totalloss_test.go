@@ -24,8 +24,8 @@ import (
 )
 
 // TestRebuildAfterTotalLoss follows docs/operations/total-loss.md. The repository has moved, one share
-// has a backup only in a later project, one has grown since the state was saved, and one loses
-// its newest backup.
+// has a backup only in a later project, one has grown and one was encrypted since the state was saved,
+// and one loses its newest backup.
 func TestRebuildAfterTotalLoss(t *testing.T) {
 	t.Parallel()
 	skipUnlessVolumeSharesRun(t)
@@ -40,6 +40,8 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		image := bytes.Repeat([]byte("data"), 1<<20)
 		n.mustSucceed(os.WriteFile("/mnt/db.raw", image, 0o600))
 		n.mustRun(nil, "volume", "import", "db", "/mnt/db.raw", "--type", "mirrored")
+		n.createMirroredEncryptedType("secret", cairn.FormatBlock)
+		n.mustRun(nil, "volume", "import", "vault", "/mnt/db.raw", "--type", "mirrored")
 		n.mustRun(nil, "repository", "add", "nas", "/mnt/nas", "--password-file", "/mnt/password")
 		smbclient := n.createSMBShare()
 		n.mustSucceed(smbclient("put /mnt/password file"))
@@ -58,7 +60,8 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		n.mustSucceed(os.WriteFile("/mnt/passphrase", []byte(planned.GetPassphrase()), 0o600))
 		n.mustRun(nil, "share", "extend", "solo", "200MiB")
 		n.createShare("late", "100MiB")
-		for _, name := range []string{"volume/db", "docs", "late", "solo", "solo"} {
+		n.mustRun(nil, "volume", "set", "vault", "--type", "secret")
+		for _, name := range []string{"volume/db", "volume/vault", "docs", "late", "solo", "solo"} {
 			n.mustRun(nil, "backup", "create", name, "--to", "nas")
 		}
 		var offer cairnv1.OfferShareResponse
@@ -88,7 +91,7 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		n.mustRun(&team, "share", "show", "team")
 		office{n.cluster}.awaitLogin(cairn.ExportLocation{URL: team.GetLocations()[0].GetUrl()}, "annie", "her own password", true)
 		docs.awaitReplicasInSync(2)
-		n.awaitOutput("volume list", "available")
+		n.awaitOutput("volume list", `db +\S+ +available`)
 		n.expectOutput("volume export db /mnt/back.raw", 0, "")
 		if got, err := os.ReadFile("/mnt/back.raw"); !bytes.Equal(got, image) {
 			t.Errorf("volume db has %.20q, %v", got, err)
@@ -105,6 +108,8 @@ func TestRebuildAfterTotalLoss(t *testing.T) {
 		}
 		n.expectOutput("backup resume nas unsaved --project other", exitPrecondition, "belongs to project other")
 		n.mustRun(nil, "share", "delete", "unsaved", "--yes")
+		n.expectOutput("backup resume nas volume/vault", exitPrecondition, "volume/vault is not encrypted")
+		n.mustRun(nil, "volume", "delete", "vault", "--yes")
 		n.expectOutput("backup create solo --to nas", exitPrecondition, "must confirm")
 		n.expectOutput("backup delete nas docs --yes", exitPrecondition, "must confirm")
 		if after := modificationTimes(t, "/mnt/copy"); !maps.Equal(before, after) {

@@ -66,11 +66,16 @@ func (s *backupService) ResumeRestore(ctx context.Context, req *pb.ResumeRestore
 	if err != nil {
 		return nil, err
 	}
-	// The share's rules must not expose the data of a project that had it before or after a transfer.
-	// A share that waits for a backup cannot be transferred.
-	if share := v.Share(cairn.ShareID(from.GetShareId())); share != nil && string(share.Project) != from.GetProject() {
+	// A share that waits for a backup can be neither transferred nor retyped.
+	switch share := v.Share(cairn.ShareID(from.GetShareId())); {
+	case share == nil:
+	case string(share.Project) != from.GetProject():
+		// The share's rules must not expose the data of a project that had it before or after a transfer.
 		return nil, fmt.Errorf("backup %s: belongs to project %s, but %s is in project %s; restore the backup as a new share: %w",
 			from.GetId(), from.GetProject(), share.Ref(), share.Project, cairn.ErrPrecondition)
+	case from.GetEncrypted() && !share.IsEncrypted():
+		return nil, fmt.Errorf("backup %s: is of encrypted data, but %s is not encrypted; restore the backup under another name, with an encrypted type: %w",
+			from.GetId(), share.Ref(), cairn.ErrPrecondition)
 	}
 	out, err := s.commitMutation(ctx, fixedChange(req.GetMutation(), &fsm.ResumeRefill{
 		Share: cairn.ShareID(from.GetShareId()), Repository: req.GetRepository(), Backup: from.GetId(), Size: from.GetSize(),

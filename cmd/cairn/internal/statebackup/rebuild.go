@@ -87,7 +87,7 @@ func listDoubts(s *cairn.Share, b, future located, known cairn.KnownBackup) (dou
 		doubts = append(doubts, "THAT BACKUP IS EMPTY, and all that was written after it is lost")
 	}
 	if b.Of.IsEncrypted() && !s.IsEncrypted() {
-		doubts = append(doubts, "it was encrypted after this state was saved, and would be restored without encryption")
+		doubts = append(doubts, "it was encrypted after this state was saved, so restore that backup under another name, with an encrypted type")
 	}
 	if b.Omitted != "" {
 		doubts = append(doubts, "that backup is incomplete: "+b.Omitted)
