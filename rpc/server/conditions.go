@@ -324,7 +324,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.LoopSetting.Reason():
 		return "fix the cause; the node keeps trying, but reads the sections of its file only when it starts; an administrator can see its settings: cairn config show --node " + c.Resource.Name
 	case cairn.LoopUnlock.Reason():
-		return "remove the cause before the node restarts; if its unlock_command's new output is intended, an administrator can run: cairn node rebind " + c.Resource.Name
+		return "remove the cause before the node restarts; if a key file is damaged, let the node join again; if its unlock_command's new output is intended, an administrator can run: cairn node rebind " + c.Resource.Name
 	case cairn.LoopDomain.Reason():
 		return "fix the cause, such as the password file of [smb.domain] or the node's clock; the node keeps trying"
 	}

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync"
 	"time"
@@ -154,8 +155,14 @@ func (s *Service) checkUnlock(ctx context.Context, request *peerv1.CheckUnlockRe
 	if err != nil || !request.GetRebinds() {
 		return err
 	}
-	s.nextCheck = time.Time{}
-	return s.Cluster.Identity().Rebind(secret, s.Cluster.View().ClusterLock().Recovery)
+	if err := s.Cluster.Identity().Rebind(secret, s.Cluster.View().ClusterLock().Recovery); err != nil {
+		s.nextCheck = time.Time{}
+		return err
+	}
+	if _, err = s.checkLock(ctx); err != nil { // The lock may not have been the problem.
+		return fmt.Errorf("has the new secret, but still could not start: %w", err)
+	}
+	return nil
 }
 
 // Describe returns the text of an error without its sentinel, for use inside another message.

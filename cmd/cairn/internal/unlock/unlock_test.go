@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/fsm"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
 const testSecret = "0123456789abcdef"
@@ -126,6 +127,9 @@ func TestRunningNodeNoticesThatItCouldNotStart(t *testing.T) {
 	n.CheckSoon()
 	if n.checkIfDue(n.Context()); !errors.Is(n.results[loop], cairn.ErrCorrupt) {
 		t.Errorf("with a damaged key file: got %v", n.results[loop])
+	}
+	if err := n.checkUnlock(n.Context(), &peerv1.CheckUnlockRequest{AcceptsNewOutput: true, Rebinds: true}); !errors.Is(err, cairn.ErrCorrupt) {
+		t.Errorf("rebind with a damaged key file: got %v", err)
 	}
 }
 
