@@ -92,6 +92,9 @@ func spareNotes(t *cairn.ShareType, replicas int) []string {
 	if t.Format == cairn.FormatFiles {
 		clients, pair = "clients", cairn.PairShareType
 	}
+	if replicas < minCopies {
+		return []string{fmt.Sprintf("warning: with %s=%d, its %s wait until it has that many replicas in sync; add a replica", cairn.SpecMinCopies, minCopies, clients)}
+	}
 	return []string{fmt.Sprintf("warning: %s; add a replica, or use the type %s, which continues with one copy", policy.DescribeNoSpare(minCopies, clients), pair)}
 }
 

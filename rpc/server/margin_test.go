@@ -96,7 +96,7 @@ func (f *marginFixture) request(step []string, m *pb.Mutation) []string {
 	case "set-replicas":
 		response, err = f.api.Shares().UpdateShare(ctx, &pb.UpdateShareRequest{Mutation: m, Share: "volume/db", DesiredReplicas: &replicas})
 	case "remove-replica":
-		response, err = f.api.Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Mutation: m, Share: "volume/db", Replica: step[1]})
+		response, err = f.api.Replicas().RemoveReplica(ctx, &pb.RemoveReplicaRequest{Mutation: m, Share: "volume/db", Replica: step[1], Force: slices.Contains(step, "force")})
 	case "create-type":
 		response, err = f.api.Types().CreateType(ctx, &pb.CreateTypeRequest{Mutation: m, Type: &pb.ShareType{Name: step[1], Format: "block", Specs: specs}})
 	case "update-type":
