@@ -21,9 +21,7 @@ type load struct {
 }
 
 func (w *world) startLoad() *load {
-	if err := w.newBlockRequest(0, loadBlocks).write(w.ctx, true); err != nil {
-		w.t.Fatal(err)
-	}
+	w.mustZero(loadBlocks)
 	ctx, cancel := context.WithCancel(w.ctx)
 	var hosts sync.WaitGroup
 	l, primary := &load{}, w.active.running.primary

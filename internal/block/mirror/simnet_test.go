@@ -99,7 +99,7 @@ func (c *simConn) Write(p []byte) (int, error) {
 		c.other.isCut = true
 	}
 	c.owner.record(p)
-	c.other.deliver(slices.Clone(p), delay)
+	c.other.deliver(slices.Clone(p), delay+c.other.owner.latency)
 	return len(p), nil
 }
 

@@ -81,10 +81,11 @@ type node struct {
 	running                                *process // nil while there is none
 	isUp, isMember, isEligible, wasEjected bool
 	isAsync                                bool
-	stallsUntil                            [4]time.Time // for data to each node
-	isolatedUntil                          time.Time    // from the cluster's leader
-	bandwidth                              int          // bytes per second that the node receives, or 0 for any
-	maxFrame                               int          // if not 0, a larger message from the node stalls its connection
+	stallsUntil                            [4]time.Time  // for data to each node
+	isolatedUntil                          time.Time     // from the cluster's leader
+	bandwidth                              int           // bytes per second that the node receives, or 0 for any
+	latency                                time.Duration // is added to the time of each message to the node
+	maxFrame                               int           // if not 0, a larger message from the node stalls its connection
 }
 
 // process is one run of a node's server. It is the engine's Cluster and Host. Once it is dead, its
