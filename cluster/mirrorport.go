@@ -10,6 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cluster/internal/movable"
 	"github.com/cairn-storage/cairn/cluster/internal/reach"
+	"github.com/cairn-storage/cairn/internal/socket"
 	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
 
@@ -28,6 +29,7 @@ func (n *Node) AcceptMirror() (net.Conn, error) {
 		}
 		conn := withoutClosingAlert(accepted)
 		if peer, err := identity.PeerOf(conn.ConnectionState()); err == nil && n.isAdmittedMember(peer) {
+			socket.AllowBlocking(conn, &n.router.mirrorThreads)
 			return conn, nil
 		}
 		_ = conn.Close() // A legitimate member will dial again.

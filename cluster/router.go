@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/cluster/internal/movable"
 	"github.com/cairn-storage/cairn/cluster/internal/reach"
+	"github.com/cairn-storage/cairn/internal/socket"
 )
 
 // peersPerInterval is the number of peers whose paths a node probes at the full rate. With more, it
@@ -36,6 +37,8 @@ type router struct {
 	streams movable.Streams
 	buffers sync.Pool // of batchingConn
 	changed chan struct{}
+	// mirrorThreads is for the streams that this node has accepted.
+	mirrorThreads socket.Threads
 
 	mu     sync.Mutex
 	routes map[*route]bool

@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 
+	"github.com/cairn-storage/cairn/internal/socket"
 	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
 
@@ -17,7 +18,7 @@ const (
 // batchConn is the transport beneath TLS. It sends and receives the records of a large message in
 // batches. It owns no buffer, and passes all other traffic through.
 type batchConn struct {
-	*socket
+	*socket.Conn
 	out tlsbatch.Conn
 	// beforeRead, if set, runs before each read from the socket. crypto/tls does not reveal whether
 	// it has buffered further requests, so only the transport knows when the reader may block.
@@ -30,8 +31,8 @@ type batchConn struct {
 }
 
 func newBatchConn(conn net.Conn) *batchConn {
-	s := &socket{Conn: conn}
-	return &batchConn{socket: s, out: tlsbatch.Conn{Conn: s}}
+	s := socket.New(conn)
+	return &batchConn{Conn: s, out: tlsbatch.Conn{Conn: s}}
 }
 
 func (b *batchConn) Write(record []byte) (int, error) { return b.out.Write(record) }
@@ -59,13 +60,13 @@ func (b *batchConn) Read(p []byte) (int, error) {
 		// no others is consumed before readBatched gives up its buffer.
 		due := b.missing - maxRecordData
 		if due < minBatchSize {
-			return b.socket.Read(p)
+			return b.Conn.Read(p)
 		}
 		// Wait for at most half, so that decryption overlaps with the arrival of the rest.
-		if err := b.waitForBytes(min(due/2, len(b.in))); err != nil {
+		if err := b.WaitForBytes(min(due/2, len(b.in))); err != nil {
 			return 0, err
 		}
-		n, err := b.socket.Read(b.in[:min(due, len(b.in))])
+		n, err := b.Conn.Read(b.in[:min(due, len(b.in))])
 		if n == 0 {
 			return 0, err
 		}

@@ -179,3 +179,10 @@ func TestBufferedRecordsShareOneBatchOfReplies(t *testing.T) {
 		t.Errorf("%d batches, want 1", batches)
 	}
 }
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
+	"github.com/cairn-storage/cairn/internal/socket"
 )
 
 const (
@@ -120,12 +121,12 @@ func (e *Exporter) acceptLoop(ctx context.Context, listener net.Listener, serve 
 
 // ServeConn serves one client, and closes its connection.
 func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
-	conn := newBatchConn(accepted)
 	var slot clientSlot
 	if limited, ok := accepted.(*connlimit.Conn); ok {
-		conn.Conn, slot.conn = limited.Conn, limited // enableBlockingIO needs the underlying socket.
+		accepted, slot.conn = limited.Conn, limited // Blocking needs the underlying socket.
 		defer slot.close()
 	}
+	conn := newBatchConn(accepted)
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	negotiated, err := e.runHandshake(ctx, conn, &slot)
@@ -145,7 +146,7 @@ func (e *Exporter) ServeConn(ctx context.Context, accepted net.Conn) {
 	if !negotiated.volume.addConnection(c) {
 		return // The client's rule or the export was removed meanwhile.
 	}
-	conn.enableBlockingIO()
+	socket.AllowBlocking(conn.Conn, nil)
 	// A write of a revoked host must not follow this client's requests. The wait fails only if c is
 	// closed, and serve then returns immediately.
 	_ = c.volume.disconnectClients(c.ctx, c.volume.settings.Load().mustDisconnect)

@@ -168,7 +168,7 @@ func (v *volume) closeAbandoned(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
 	// A connection whose request hangs in the disk still counts, because it occupies a thread.
-	_ = v.disconnectClients(ctx, func(c *connection) bool { return c.raw.hasPeerClosed() })
+	_ = v.disconnectClients(ctx, func(c *connection) bool { return c.raw.HasPeerClosed() })
 	return !v.isFull()
 }
 

@@ -300,6 +300,9 @@ func (c *Conn) current() Link {
 	return c.link.Link
 }
 
+// NetConn returns the current link.
+func (c *Conn) NetConn() net.Conn { return c.current() }
+
 // LocalAddr implements net.Conn.
 func (c *Conn) LocalAddr() net.Addr { return c.current().LocalAddr() }
 

@@ -155,6 +155,9 @@ func (c *Conn) Close() error {
 	return c.Conn.Close()
 }
 
+// NetConn returns the embedded connection.
+func (c *Conn) NetConn() net.Conn { return c.Conn }
+
 // Pin exempts the connection from all limits. It is for other nodes of the cluster.
 func (c *Conn) Pin() {
 	c.listener.mu.Lock()

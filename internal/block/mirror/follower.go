@@ -17,7 +17,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/checksum"
-	"github.com/cairn-storage/cairn/internal/block/writelog"
 )
 
 const (
@@ -36,7 +35,7 @@ type Host interface {
 // error only for a stream that it rejects. The primary logs why other streams end.
 func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	defer conn.Close()
-	f := &follower{conn: conn, inbox: inbox{in: bufio.NewReaderSize(conn, readAhead)}, sending: newSemaphore(), hasFlush: make(chan struct{}, 1), hasSettled: make(chan struct{}, 1)}
+	f := &follower{conn: conn, inbox: inbox{in: bufio.NewReaderSize(conn, readAhead)}, sending: newSemaphore(), flushes: newFlusher(), hasSettled: make(chan struct{}, 1)}
 	greeting, err := f.readHello()
 	if err != nil {
 		return err
@@ -60,7 +59,10 @@ func Accept(ctx context.Context, conn net.Conn, host Host) error {
 	}
 	f.background.Go(func() { end(f.flushLoop(ctx)) })
 	f.background.Go(func() { end(f.checkpointLoop(ctx)) })
+	var second sync.WaitGroup
+	second.Go(func() { end(f.receive(ctx)) })
 	end(f.receive(ctx))
+	second.Wait()
 	f.endRevert()
 	f.background.Wait()
 	f.inbox.reader.Wait()
@@ -75,23 +77,12 @@ type follower struct {
 	inbox   inbox
 	sending semaphore
 
-	flushMu  sync.Mutex
-	flush    flushRequest
-	hasFlush chan struct{}
+	flushes *flusher
 
 	hasSettled  chan struct{}
 	background  sync.WaitGroup // work beside the stream
 	isScrubbing atomic.Bool
 	reverted    *source // the snapshot that a revert is reading, or nil
-}
-
-// flushRequest merges the requests that wait for the next sync.
-type flushRequest struct {
-	seq        uint64
-	settle     Era
-	joined     uint64 // 0 unless the replica joins
-	needsReply bool
-	position   writelog.Position
 }
 
 func (f *follower) readHello() (h hello, err error) {
@@ -155,15 +146,25 @@ func IsNoSpace(err error) bool {
 	return errors.Is(err, cairn.ErrNoSpace) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT)
 }
 
-// receive handles the primary's messages until the stream fails.
+// receive handles the primary's messages until the stream fails. Two goroutines run it, and take turns.
 func (f *follower) receive(ctx context.Context) error {
-	for ctx.Err() == nil {
+	for hasTurn := false; ctx.Err() == nil; {
+		if !hasTurn {
+			hasTurn = f.flushes.awaitTurn(ctx)
+			continue
+		}
 		batch, err := f.inbox.next()
 		if err != nil {
 			return err
 		}
+		isInline := f.flushes.tryClaim(batch)
 		if err := f.handleBatch(ctx, batch); err != nil {
 			return err
+		}
+		if isInline {
+			if hasTurn, err = f.flushInline(); err != nil {
+				return err
+			}
 		}
 	}
 	return context.Cause(ctx)
@@ -267,7 +268,7 @@ func (f *follower) handle(ctx context.Context, m *message) (reply []byte, err er
 	case kindWrite, kindZero:
 		return nil, f.apply(m)
 	case kindFlush, kindJoin, kindSettle, kindSync:
-		f.requestFlush(m)
+		f.flushes.request(m)
 		return nil, nil
 	case kindCurrent:
 		f.recordCurrent(time.Duration(m.End))
@@ -379,58 +380,6 @@ func (f *follower) read(ctx context.Context, r drivers.Range) []byte {
 	return data
 }
 
-func (f *follower) requestFlush(m *message) {
-	f.flushMu.Lock()
-	defer f.flushMu.Unlock()
-	f.flush.seq = max(f.flush.seq, m.seq)
-	switch m.kind {
-	case kindFlush:
-		if m.End != 0 {
-			f.flush.position = positionOf(m)
-		}
-	case kindSettle:
-		f.flush.settle = m.era
-	case kindJoin:
-		f.flush.joined = uint64(m.era)
-	case kindSync:
-		f.flush.needsReply = true
-	}
-	signal(f.hasFlush)
-}
-
-// flushLoop syncs on request, while the follower continues to apply changes.
-func (f *follower) flushLoop(ctx context.Context) error {
-	for {
-		select {
-		case <-f.hasFlush:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-		f.flushMu.Lock()
-		request := f.flush
-		f.flush = flushRequest{}
-		f.flushMu.Unlock()
-		if request == (flushRequest{}) {
-			continue
-		}
-		if err := f.completeFlush(request); err != nil {
-			return f.fail(err)
-		}
-		if request.settle != 0 {
-			signal(f.hasSettled)
-		}
-		if err := f.send(message{kind: kindFlushed, seq: request.seq}); err != nil {
-			return err
-		}
-		if !request.needsReply {
-			continue
-		}
-		if err := f.send(message{kind: kindReply}); err != nil {
-			return err
-		}
-	}
-}
-
 // checkpointLoop stores the sums of each settled era. No flush waits for that.
 func (f *follower) checkpointLoop(ctx context.Context) error {
 	var retry <-chan time.Time
@@ -452,23 +401,6 @@ func (f *follower) checkpointLoop(ctx context.Context) error {
 			return f.fail(err)
 		}
 	}
-}
-
-func (f *follower) completeFlush(request flushRequest) error {
-	if request.joined != 0 || f.isWarm() { // Any other replica may lack earlier changes.
-		f.log.SetPosition(request.position)
-	}
-	if err := f.sync(); err != nil {
-		return err
-	}
-	if request.joined != 0 {
-		if err := f.becomeWarm(request.joined); err != nil {
-			return err
-		}
-	}
-	return f.updateHeader(func(h *header) {
-		h.Settled, h.IsRescanned = max(h.Settled, request.settle), h.IsRescanned && request.settle == 0
-	})
 }
 
 // signal wakes the goroutine that waits on a channel of capacity one.

@@ -79,3 +79,29 @@ func TestSlowMirrorDelaysNoReadOfOtherBlocks(t *testing.T) {
 		}
 	})
 }
+
+func TestWritesContinueDuringFlushOfMirror(t *testing.T) {
+	const syncTime = 500 * time.Millisecond
+	inWorldWith(t, setup{minCopies: 2, hasSums: true, hasLog: true}, 16, func(t *testing.T, w *world, _, b, _ *node) {
+		w.mustZero(16)
+		flush := func() error { return w.newBlockRequest(0, 0).flush(w.ctx) }
+		if err := flush(); err != nil {
+			t.Fatal(err)
+		}
+		// The receiver runs the first slow flush itself, because the previous one was quick.
+		b.syncTime = syncTime
+		for _, limit := range []time.Duration{maxInlineFlush + quickFlush, quickFlush} {
+			w.mustZero(1)
+			isFlushed := false
+			w.after(0, func() { isFlushed = flush() == nil })
+			w.pass(time.Millisecond)
+			start := time.Now()
+			if w.mustZero(1); time.Since(start) > limit || isFlushed {
+				t.Errorf("a write took %s, want at most %s; the flush has ended: %t", time.Since(start), limit, isFlushed)
+			}
+			if w.pass(3 * syncTime); !isFlushed || !b.isMember {
+				t.Fatalf("the flush has ended: %t; the mirror is a member: %t", isFlushed, b.isMember)
+			}
+		}
+	})
+}

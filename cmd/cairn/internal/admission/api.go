@@ -17,6 +17,7 @@ import (
 
 	"github.com/cairn-storage/cairn/cluster/identity"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/socket"
 	"github.com/cairn-storage/cairn/rpc/errs"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -40,7 +41,7 @@ const (
 // LimitAPIListener limits the connections of the gRPC port. Its server must be set up with
 // WrapAPICredentials and APIServerOptions.
 func LimitAPIListener(inner net.Listener) net.Listener {
-	return drivers.LimitConnections(inner, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
+	return drivers.LimitConnections(socket.Listener{Listener: inner}, drivers.ConnLimits{Idle: 1024, Active: maxCalls, PerClient: maxCallsPerUser})
 }
 
 // WrapAPICredentials wraps transport credentials so that the handshake tells users' connections
