@@ -255,7 +255,9 @@ reboots-test: build lab ## test attached disks through reboots, in the lab's ima
 lab-sweep: ## test every crash point on real pools in the lab (hours of processor time)
 	deploy/lab/lab sweep $(PKG)
 
-lab-bench: ## compare a stream between zpools with zfs send and receive, in the lab
+lab-bench: build ## in the lab, count what a durable write costs on ZFS and LVM, and compare a stream with zfs send and receive
+	$(GO) test -C bench/suite -c -o ../../bin/lab-suite
+	LAB_CARRY="bin/lab-suite bin/cairn" deploy/lab/lab run env CAIRN_BENCH_BINARY=/job/cairn /job/lab-suite -test.run '^$$' -test.bench 'Cairn/mirrors/write-cost/zfs|Cairn/mirrors/write-cost/lvm' -test.benchtime 1x
 	$(GO) test -c -tags lab -o bin/lab-bench ./replication
 	LAB_MACHINE="-cpu Westmere -icount shift=1,sleep=off" LAB_CARRY=bin/lab-bench deploy/lab/lab run /job/lab-bench -test.run '^$$' -test.bench BenchmarkLab -test.benchtime 5x
 
@@ -265,11 +267,11 @@ lab-shell: ## open a shell in the lab
 record: ## record the transcripts in testdata again from the real tools
 	deploy/lab/lab record $(PKG)
 
-bench: ## run the benchmarks and write docs/performance.md (an hour; see bench/README.md)
+bench: ## run the benchmarks and write bench/results.md (an hour; see bench/README.md)
 	CAIRN_BENCH_PAGE=write $(GO) test -C bench/suite -v -run '^$$' -bench . -benchtime 1x -timeout 90m
 
-bench-check: ## fail if a ratio to etcd is 30 % below the one in docs/performance.md
-	cd bench/suite && CAIRN_BENCH_PAGE=compare $(GOTEST) -v -run '^Test(Losses|UpdatePage)$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
+bench-check: ## fail if a ratio to etcd is 30 % below the one in bench/results.md
+	cd bench/suite && CAIRN_BENCH_PAGE=compare $(GOTEST) -v -run '^Test(Losses|UpdatePage|KeyFigures)$$' -bench 'Cairn/etcd/-(128|512)$$' -benchtime 1x -timeout 15m
 	$(MAKE) bench-snapshots QUICK=1
 
 bench-ceph: ## compare synchronous volumes with Ceph RBD (root); ROWS='flush-1|first.*' for a part

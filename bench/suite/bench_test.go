@@ -22,19 +22,20 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-const pageFile = "../../docs/performance.md"
+const resultsFile = "../results.md"
 
 // BenchmarkCairn runs all benchmarks. A missed goal is reported but does not fail the run, because
-// results depend on the machine and its load. CAIRN_BENCH_PAGE=write writes docs/performance.md.
+// results depend on the machine and its load. CAIRN_BENCH_PAGE=write writes results.md.
 // CAIRN_BENCH_PAGE=update replaces only the measured rows, each as soon as it is complete.
 // CAIRN_BENCH_PAGE=compare fails if a ratio is far below the one on that page.
+// CAIRN_BENCH_PAGE=key writes the key figures, which this run must all have measured.
 func BenchmarkCairn(b *testing.B) {
 	r, processor := &report{}, cpuModelName(b)
 	if os.Getenv("CAIRN_BENCH_PAGE") == "update" {
 		r.onRow = func(one row) {
-			page, err := os.ReadFile(pageFile)
-			if err == nil {
-				err = os.WriteFile(pageFile, []byte(updatePage(string(page), one, processor)), 0o644)
+			page, err := os.ReadFile(resultsFile)
+			if err == nil && !slices.Contains(keyTitles(), one.title) {
+				err = os.WriteFile(resultsFile, []byte(updateResults(string(page), one, processor)), 0o644)
 			}
 			if err != nil {
 				b.Error(err)
@@ -65,10 +66,14 @@ func BenchmarkCairn(b *testing.B) {
 	switch mode := os.Getenv("CAIRN_BENCH_PAGE"); {
 	case b.Failed():
 	case mode == "write":
-		mustSucceed(b, os.WriteFile("../../docs/images/cost.svg", []byte(plotSVG(r.curves)), 0o644))
-		mustSucceed(b, os.WriteFile(pageFile, []byte(r.renderPage(processor)), 0o644))
+		mustSucceed(b, os.WriteFile("../cost.svg", []byte(plotSVG(r.curves)), 0o644))
+		mustSucceed(b, os.WriteFile(resultsFile, []byte(r.renderResults(processor)), 0o644))
+	case mode == "key":
+		page, err := r.renderKeyFigures(processor)
+		mustSucceed(b, err)
+		mustSucceed(b, os.WriteFile(keyFiguresFile, []byte(page), 0o644))
 	case mode == "compare":
-		page, err := os.ReadFile(pageFile)
+		page, err := os.ReadFile(resultsFile)
 		mustSucceed(b, err)
 		for _, regression := range r.findRegressions(string(page)) {
 			b.Error(regression)

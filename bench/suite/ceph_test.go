@@ -198,6 +198,7 @@ func (c cephCluster) startDaemon(launcher, name, id string) {
 func (c cephCluster) startProcess(args ...string) {
 	c.b.Helper()
 	cmd := exec.CommandContext(c.b.Context(), args[0], args[1:]...)
+	cmd.Dir = "/" // In Debian 13, the default of osd_class_dir is a relative path.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	mustSucceed(c.b, cmd.Start())
 	c.b.Cleanup(func() { _ = cmd.Wait() }) // The context has killed it.

@@ -146,7 +146,7 @@ func (c contest) compare(b *testing.B, job blockJob) {
 			syscall.Sync() // No system must wait for another's dirty pages.
 			samples[i] = append(samples[i], job.run(one, volume))
 			if one.awaitReplicas(b, volume.name) {
-				job.note += fmt.Sprintf("; **%s ended round %d without a replica**", one.name, round+1)
+				job.note += fmt.Sprintf("; **%s ended round %d %s**", one.name, round+1, lostReplica)
 			}
 		}
 		if job.probeDisk != nil {

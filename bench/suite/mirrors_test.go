@@ -37,6 +37,8 @@ func (r *report) benchMirrors(b *testing.B) {
 	}
 	b.Run("ceph-slow", func(b *testing.B) { r.benchAgainstCeph(b, slowDisk()) })
 	b.Run("ceph-disk", r.benchDiskReads)
+	r.runInNamespaces(b, "network", (*report).benchSlowNetwork)
+	b.Run("write-cost", r.benchWriteCost)
 	b.Run("encrypted", r.benchEncryption)
 	b.Run("clone", r.benchMirroredClones)
 	b.Run("pause", r.benchMirrorPauses)
@@ -96,17 +98,18 @@ func (r *report) benchAgainstCeph(b *testing.B, fs fileSystem) {
 		prepare              func(*testing.B, *contestant) blockVolume
 		goal                 float64
 	}{
-		{"flush-1", "4 KiB write with flush, depth 1", write + "--iodepth=1 --fsync=1", full, 4},
+		{"flush-1", "4 KiB write with flush, depth 1", write + "--iodepth=1 --fsync=1", full, 5},
 		{"flush-32", "4 KiB write with flush, depth 32", write + "--iodepth=32 --fsync=1", full, 8},
+		{"batch-32", "4 KiB write, depth 32, with a flush for each 32", write + "--iodepth=32 --fsync=32", full, 8},
 		{"write-1", "4 KiB write, depth 1", write + "--iodepth=1", full, 14},
 		{"write-32", "4 KiB write, depth 32", write + "--iodepth=32", full, 20},
-		{"read-1", "4 KiB read, depth 1", read + "--iodepth=1", cached, 4},
-		{"read-32", "4 KiB read, depth 32", read + "--iodepth=32", cached, 6},
+		{"read-1", "4 KiB read from the page cache, depth 1", read + "--iodepth=1", cached, 4},
+		{"read-32", "4 KiB read from the page cache, depth 32", read + "--iodepth=32", cached, 6},
 		{"first-flush-1", "first 4 KiB write after a snapshot, with flush, depth 1", writeOnce + "--iodepth=1 --fsync=1", snapshotted, 2.5},
 		{"first-flush-32", "first 4 KiB write after a snapshot, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", snapshotted, 5},
 		{"first-write-32", "first 4 KiB write after a snapshot, depth 32", writeOnce + "--iodepth=32", snapshotted, 4},
 		{"scattered-32", "scattered first 4 KiB write after a snapshot of 3 GiB, with flush, depth 32", writeOnce + "--iodepth=32 --fsync=1", scattered, 3.5},
-		{"empty-1", "4 KiB write with flush all over an empty 60 GiB, depth 1", writeOnce + "--iodepth=1 --fsync=1", empty, 3.5},
+		{"empty-1", "4 KiB write with flush all over an empty 60 GiB, depth 1", writeOnce + "--iodepth=1 --fsync=1", empty, 4},
 		{"empty-32", "4 KiB write with flush all over an empty 60 GiB, depth 32", writeOnce + "--iodepth=32 --fsync=1", empty, 5},
 	} {
 		if fs.isSlow && !strings.Contains(job.name, "flush") {

@@ -7,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -122,12 +121,7 @@ func (c *poolCluster) flushedMiB(r *cairnv1.Replica) float64 {
 	dir, err := os.Open(server.PoolDir())
 	c.mustSucceed(err)
 	c.mustSucceed(errors.Join(unix.Syncfs(int(dir.Fd())), dir.Close()))
-	stat, err := os.ReadFile(filepath.Join("/sys/block", c.devices[server], "stat"))
-	c.mustSucceed(err)
-	const sectorsWritten, sectorSize = 6, 512 // See Documentation/block/stat.rst in Linux.
-	sectors, err := strconv.ParseFloat(strings.Fields(string(stat))[sectorsWritten], 64)
-	c.mustSucceed(err)
-	return sectors * sectorSize / mib
+	return readDiskCounter(c.b, c.devices[server], statSectorsWritten) * sectorSize / mib
 }
 
 // serverCPUTime returns the CPU time of all servers so far, without the tools that they have run.

@@ -80,7 +80,7 @@ func (r row) String() string {
 	return fmt.Sprintf("%s goal %s %s: %s", r.pageLine(), r.goal.relation, formatMeasurement(r.goal.bound), verdict)
 }
 
-// report collects the rows and curves for docs/performance.md.
+// report collects the rows and curves for the pages.
 type report struct {
 	rows   []row
 	curves []curve
@@ -96,64 +96,33 @@ func (r *report) addRow(one row) {
 	}
 }
 
-// keyTitles returns the titles of the page's first table, in order. They are the figures by which
-// people choose storage, so they must include the unfavorable ones.
-func keyTitles() []string {
-	return []string{
-		"synchronous volume, 4 KiB write with flush, depth 1: rate against Ceph RBD",
-		"synchronous volume, 4 KiB read from the disk, depth 32: rate against Ceph RBD",
-		"synchronous volume, 1 MiB write, depth 4: rate against three copies on the bare disk",
-		"synchronous volume, pgbench on ext4, with a snapshot each minute: rate against Ceph RBD",
-		"ext4: 4 KiB first writes after a snapshot: rate against a volume without snapshots",
-		"synchronous volume, longest write while the primary is killed",
-		"synchronous volume, durable 4 KiB writes beside a rebuild: rate against three replicas in sync",
-		mirroredShareRow + "creating durable files of 4 KiB, 1 writer: rate against CephFS",
-		mirroredShareRow + "writing a large file: rate against a synchronous volume",
-		mirroredShareRow + "longest write of a client with a lock while the node is killed",
-	}
-}
-
 const tableHeader = "| what | result | spread | detail |\n|---|---|---|---|\n"
 
-const pageFormat = `# Performance
+const resultsFormat = `# Further results
 
-## Key figures
-
-A rate above 1 × means that Cairn is faster than what the row compares it with.
-
-` + tableHeader + `%s
-## Method
+[Performance](../docs/performance.md) has the key figures. The rows below come from several runs and versions, and one without a spread has a single round.
+A rate above 1 × means that Cairn is faster than what the row compares it with. See [how each row is measured](README.md).
 
 ` + "`make bench`" + ` writes this page. All servers and clients share one machine and one disk. Unless a row names another processor, the machine has %d cores of %s, with %s.
-A result is the median of the rounds, mostly five, in which Cairn and its peer take turns. See [how each row is measured](../bench/README.md), and [how far a cluster grows](scale.md).
-
-Rows that start with ext4 or btrfs run [the same work](../bench/README.md#snapshots-and-replication) on dir pools and on btrfs pools. Each server then has its own file system on a loop device, whose statistics count the bytes written.
-
-## Other results
 
 ` + tableHeader + `%s
-![Cost against the number of shares](images/cost.svg)
+![Cost against the number of shares](cost.svg)
 `
 
-func (r *report) renderPage(processor string) string {
-	var key, other strings.Builder
-	titles := keyTitles()
-	for _, title := range titles {
-		if i := slices.IndexFunc(r.rows, func(one row) bool { return one.title == title }); i >= 0 {
-			fmt.Fprintln(&key, r.rows[i].pageLine())
-		}
-	}
+// renderResults returns the page with all rows but the key figures.
+func (r *report) renderResults(processor string) string {
+	var lines strings.Builder
 	for _, one := range r.rows {
-		if !slices.Contains(titles, one.title) {
-			fmt.Fprintln(&other, one.pageLine())
+		if !slices.Contains(keyTitles(), one.title) {
+			fmt.Fprintln(&lines, one.pageLine())
 		}
 	}
-	return fmt.Sprintf(pageFormat, &key, runtime.NumCPU(), processor, runtime.Version(), &other)
+	return fmt.Sprintf(resultsFormat, runtime.NumCPU(), processor, runtime.Version(), &lines)
 }
 
-// updatePage replaces the row with the same title, or inserts a new row. The row names its
+// updateResults replaces the row with the same title, or inserts a new row. The row names its
 // processor if the page was written on another one.
-func updatePage(page string, one row, processor string) string {
+func updateResults(page string, one row, processor string) string {
 	if !strings.Contains(page, " cores of "+processor+", ") {
 		one.addDetail("on " + processor)
 	}
@@ -166,21 +135,11 @@ func updatePage(page string, one row, processor string) string {
 	return strings.Join(lines, "\n")
 }
 
-// findPredecessor returns the index of the line that a new row follows. A key row has a fixed place
-// in the first table. Any other row follows the last one of the second table whose title has the
-// same text before the first comma, or else ends that table.
+// findPredecessor returns the index of the line that a new row follows: the last row whose title has
+// the same text before the first comma, or else the last row of all.
 func findPredecessor(lines []string, title string) int {
-	const separator = "|---"
-	titles := keyTitles()
-	if rank := slices.Index(titles, title); rank >= 0 {
-		last := slices.IndexFunc(lines, func(line string) bool { return strings.HasPrefix(line, separator) })
-		for _, earlier := range titles[:rank] {
-			last = max(last, findLastLine(lines, "| "+earlier+" | "))
-		}
-		return last
-	}
 	kind, _, _ := strings.Cut(title, ",")
-	if last := findLastLine(lines, "| "+kind+","); last > findLastLine(lines, separator) {
+	if last := findLastLine(lines, "| "+kind+","); last >= 0 {
 		return last
 	}
 	return findLastLine(lines, "|")
@@ -233,7 +192,7 @@ func (r *report) findRegressions(page string) (regressions []string) {
 // TestLosses checks that findRegressions reports CI-checked results that have dropped or are
 // missing.
 func TestLosses(t *testing.T) {
-	page := (&report{rows: []row{{title: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).renderPage("any")
+	page := (&report{rows: []row{{title: "gets", figures: []float64{1, 2, 9}, unit: "×"}}}).renderResults("any")
 	for name, c := range map[string]struct {
 		now  row
 		want string
@@ -253,26 +212,21 @@ func TestUpdatePage(t *testing.T) {
 	t.Run("goals", testPageOmitsGoals)
 	t.Run("published page", testPageMatchesGenerator)
 	newRow := func(title string, figure float64) row { return row{title: title, figures: []float64{figure}} }
-	render := func(rows ...row) string { return (&report{rows: rows}).renderPage("any") }
-	titles := keyTitles()
-	key, first, second := newRow(titles[1], 1), newRow("volume, depth 16", 1), newRow("gets", 1)
+	render := func(rows ...row) string { return (&report{rows: rows}).renderResults("any") }
+	first, second := newRow("volume, depth 16", 1), newRow("gets", 1)
 	for name, c := range map[string]struct {
 		measured int
 		want     []row
 	}{
-		"same title":        {1, []row{key, newRow(first.title, 2), second}},
-		"same kind":         {2, []row{key, first, newRow("volume, depth 1", 2), second}},
-		"new kind":          {3, []row{key, first, second, newRow("puts", 2)}},
-		"kind of a key row": {3, []row{key, first, second, newRow("synchronous volume, trim", 2)}},
-		"same key row":      {0, []row{newRow(key.title, 2), first, second}},
-		"earlier key row":   {3, []row{key, first, second, newRow(titles[0], 2)}},
-		"later key row":     {3, []row{key, first, second, newRow(titles[3], 2)}},
+		"same title": {0, []row{newRow(first.title, 2), second}},
+		"same kind":  {1, []row{first, newRow("volume, depth 1", 2), second}},
+		"new kind":   {2, []row{first, second, newRow("puts", 2)}},
 	} {
-		if got, want := updatePage(render(key, first, second), c.want[c.measured], "any"), render(c.want...); got != want {
+		if got, want := updateResults(render(first, second), c.want[c.measured], "any"), render(c.want...); got != want {
 			t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
 		}
 	}
-	if got := updatePage(render(second), second, "another"); !strings.Contains(got, "| on another |") {
+	if got := updateResults(render(second), second, "another"); !strings.Contains(got, "| on another |") {
 		t.Errorf("the row does not name its processor:\n%s", got)
 	}
 }
@@ -292,20 +246,23 @@ func testPageOmitsGoals(t *testing.T) {
 	}
 }
 
-// testPageMatchesGenerator checks that the published page has every key row, and the text that
-// renderPage writes around the rows.
+// testPageMatchesGenerator checks the text around the rows of both pages, and the titles of the key figures.
 func testPageMatchesGenerator(t *testing.T) {
-	page, err := os.ReadFile(pageFile)
-	if err != nil {
-		t.Fatal(err)
-	}
 	var keyRows strings.Builder
 	for _, title := range keyTitles() {
 		fmt.Fprintf(&keyRows, `\| %s \| .*\n`, regexp.QuoteMeta(title))
 	}
-	otherRows := `(\|( [^|]* \|){4}\n)+`
-	pattern := fmt.Sprintf(strings.Replace(regexp.QuoteMeta(pageFormat), "%d", "%s", 1), &keyRows, `\d+`, ".+", ".+", otherRows)
-	if !regexp.MustCompile("^" + pattern + "$").Match(page) {
-		t.Errorf("%s: does not match pageFormat and keyTitles", pageFile)
+	for _, page := range []struct{ file, format, rows string }{
+		{keyFiguresFile, keyFiguresFormat, keyRows.String()},
+		{resultsFile, resultsFormat, `(\|( [^|]* \|){4}\n)+`},
+	} {
+		text, err := os.ReadFile(page.file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		pattern := fmt.Sprintf(strings.Replace(regexp.QuoteMeta(page.format), "%d", "%s", 1), `\d+`, ".+", ".+", page.rows)
+		if !regexp.MustCompile("^" + pattern + "$").Match(text) {
+			t.Errorf("%s: does not match its format and keyTitles", page.file)
+		}
 	}
 }

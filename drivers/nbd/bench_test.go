@@ -24,7 +24,7 @@ const skipVerify = "tls-verify-peer=false"
 const rounds = 9
 
 // BenchmarkFio compares this server with qemu-nbd and nbdkit in interleaved runs on one file in the
-// page cache. docs/performance.md has the results. The file has no holes, because qemu-nbd sends no
+// page cache. bench/results.md has the results. The file has no holes, because qemu-nbd sends no
 // data for holes.
 func BenchmarkFio(b *testing.B) {
 	for _, by := range []transport{overTCP, overTLS} {
