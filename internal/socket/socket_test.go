@@ -2,6 +2,7 @@ package socket
 
 import (
 	"bytes"
+	"crypto/tls"
 	"errors"
 	"io"
 	"net"
@@ -12,6 +13,8 @@ import (
 
 	"golang.org/x/net/nettest"
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 func must(t *testing.T, err error) {
@@ -32,13 +35,14 @@ func connect(threads *Threads) (client, server *Conn, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
-	accepted, err := Listener{listener}.Accept()
+	// A node's port has these layers.
+	accepted, err := drivers.LimitConnections(Listener{listener}, drivers.ConnLimits{Idle: 1, Active: 1, PerClient: 1}).Accept()
 	if err != nil {
 		return nil, nil, err
 	}
-	client, server = New(dialed), accepted.(*Conn)
+	client, server = New(dialed), accepted.(*drivers.LimitedConn).Conn.(*Conn)
 	AllowBlocking(client, nil)
-	AllowBlocking(server, threads)
+	AllowBlocking(tls.Server(accepted, nil), threads)
 	return client, server, nil
 }
 
