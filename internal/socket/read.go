@@ -3,6 +3,7 @@ package socket
 import (
 	"os"
 	"runtime"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +41,7 @@ func (t *Threads) release() {
 
 // reader is the state of Conn.Read.
 type reader struct {
+	mu         sync.Mutex // held during a read
 	quickReads int
 	yieldedAt  time.Time
 	// Only a connection that holds one of its Threads has a buffer, which bounds the memory.
@@ -47,6 +49,8 @@ type reader struct {
 }
 
 func (c *Conn) Read(p []byte) (int, error) {
+	c.reader.mu.Lock()
+	defer c.reader.mu.Unlock()
 	for len(c.reader.unread) == 0 {
 		t, mayBlock, err := c.current(&c.readDeadline)
 		if err != nil {

@@ -23,7 +23,7 @@ const blockingTimeout = 10 * time.Millisecond
 // registered with Go's poller, which every packet would otherwise wake.
 type transport interface{ io.ReadWriteCloser }
 
-// Conn passes all calls to another connection until AllowBlocking. Reads must not overlap.
+// Conn passes all calls to another connection until AllowBlocking.
 type Conn struct {
 	local, remote net.Addr
 	reader        reader
