@@ -257,7 +257,8 @@ lab-sweep: ## test every crash point on real pools in the lab (hours of processo
 
 lab-bench: build ## in the lab, count what a durable write costs on ZFS and LVM, and compare a stream with zfs send and receive
 	$(GO) test -C bench/suite -c -o ../../bin/lab-suite
-	LAB_CARRY="bin/lab-suite bin/cairn" deploy/lab/lab run env CAIRN_BENCH_BINARY=/job/cairn /job/lab-suite -test.run '^$$' -test.bench 'Cairn/mirrors/write-cost/zfs|Cairn/mirrors/write-cost/lvm' -test.benchtime 1x
+	LAB_CARRY="bin/lab-suite bin/cairn" deploy/lab/lab run sh -c \
+	  'modprobe dm_thin_pool && CAIRN_BENCH_BINARY=/job/cairn /job/lab-suite -test.run "^$$" -test.bench "Cairn/mirrors/write-cost/(zfs|lvm)" -test.benchtime 1x'
 	$(GO) test -c -tags lab -o bin/lab-bench ./replication
 	LAB_MACHINE="-cpu Westmere -icount shift=1,sleep=off" LAB_CARRY=bin/lab-bench deploy/lab/lab run /job/lab-bench -test.run '^$$' -test.bench BenchmarkLab -test.benchtime 5x
 

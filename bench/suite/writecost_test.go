@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/local"
 )
 
 // Fields of /sys/block/DEVICE/stat. See Documentation/block/stat.rst in Linux.
@@ -36,8 +37,8 @@ func readDiskCounter(b *testing.B, device string, field int) float64 {
 func (r *report) benchWriteCost(b *testing.B) {
 	for _, pool := range []struct {
 		name, title, module string
-		// create returns the arguments of `cairn pool add`, and a function that writes all that is cached.
-		create func(b *testing.B, device string) (args []string, sync func())
+		// create returns the pool's configuration, and a function that writes all that is cached.
+		create func(b *testing.B, device string) (keys string, sync func())
 	}{
 		{"xfs", "XFS", "", onFileSystem(xfsDisk())},
 		{"ext4", "ext4", "", onFileSystem(ext4Disk())},
@@ -51,9 +52,10 @@ func (r *report) benchWriteCost(b *testing.B) {
 			}
 			device := attachLoop(b, createImage(b, filepath.Join(b.TempDir(), "disk"), 1<<30))
 			runAtCleanup(b, "losetup", "--detach", device)
-			args, sync := pool.create(b, device)
-			s := startServers(b, 1, "16MiB", dirPools) // The volume does not fit that pool.
-			s.runCLI(append([]string{"pool", "add", s.Servers()[0].Name + "/measured"}, args...)...)
+			keys, sync := pool.create(b, device)
+			// The volume does not fit the server's first pool.
+			config := local.Config{Executable: cairnBinary(b), PoolSize: "16MiB", ExtraConfig: "[[pool]]\nname = 'measured'\n" + keys + "\n"}
+			s := startConfiguredServers(b, 1, config, dirPools)
 			one := s.countDurableWrites(device, sync)
 			one.title = "synchronous volume, a durable 4 KiB write on " + pool.title + ": written by each replica"
 			r.addRow(one)
@@ -71,31 +73,31 @@ func runAtCleanup(b *testing.B, name string, args ...string) {
 	})
 }
 
-func onFileSystem(fs fileSystem) func(*testing.B, string) ([]string, func()) {
-	return func(b *testing.B, device string) ([]string, func()) {
+func onFileSystem(fs fileSystem) func(*testing.B, string) (string, func()) {
+	return func(b *testing.B, device string) (string, func()) {
 		dir := b.TempDir()
 		runProgram(b, "mkfs."+fs.name, append([]string{"-q", device}, fs.mkfsOptions...)...)
 		runProgram(b, "mount", device, dir)
 		runAtCleanup(b, "umount", dir)
 		mustSucceed(b, os.Chmod(dir, 0o700))
-		return []string{dir, "--driver", fs.driver}, syscall.Sync
+		return fmt.Sprintf("driver = %q\npath = %q", fs.driver, dir), syscall.Sync
 	}
 }
 
-func onZFS(b *testing.B, device string) ([]string, func()) {
+func onZFS(b *testing.B, device string) (string, func()) {
 	name := uniqueName()
 	runProgram(b, "zpool", "create", "-o", "ashift=12", name, device)
 	runAtCleanup(b, "zpool", "destroy", name)
 	runProgram(b, "zfs", "create", name+"/cairn")
-	return []string{name + "/cairn", "--driver", "zfs"}, func() { syscall.Sync(); runProgram(b, "zpool", "sync", name) }
+	return fmt.Sprintf("driver = 'zfs'\nzfs = { dataset = '%s/cairn' }", name), func() { syscall.Sync(); runProgram(b, "zpool", "sync", name) }
 }
 
-func onThinLVM(b *testing.B, device string) ([]string, func()) {
+func onThinLVM(b *testing.B, device string) (string, func()) {
 	name := uniqueName()
 	runProgram(b, "vgcreate", name, device)
 	runAtCleanup(b, "vgremove", "--force", name)
 	runProgram(b, "lvcreate", "--thinpool", name+"/thin", "--size", "768m")
-	return []string{name + "/thin", "--driver", "lvm"}, syscall.Sync
+	return fmt.Sprintf("driver = 'lvm'\nlvm = { volume_group = %q, thin_pool = 'thin', disks = [%q] }", name, device), syscall.Sync
 }
 
 // countDurableWrites ends with a clean stop, so that the bytes include the work that the write log defers.
