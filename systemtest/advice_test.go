@@ -104,7 +104,7 @@ func (p productText) reachesMembers(command string) bool {
 		// logs, and commands that run on a node
 		`^actors/replica/orphan|^cluster/(disk|identity|restore)|^cmd/cairn/(node|doctor|dev|internal/(kubeserver|nodepools|settings))/|^cmd/cairn/cli/(server|cluster_)`,
 		// the output of commands that members may not run
-		`^cmd/cairn/cli/(file_server|node|pool|share_move|share_server_wait|user_account|user_set)|^cmd/cairn/internal/takeover/`,
+		`^cmd/cairn/cli/(file_server|node|pool|recovery_passphrase|share_move|share_server_wait|user_account|user_set)|^cmd/cairn/internal/takeover/`,
 		// messages about nodes and pools
 		`^rpc/server/conditions.go (node list|pool show)$|^cmd/cairn/internal/manifest/.* pool show$`,
 	}, func(pattern string) bool { return regexp.MustCompile(pattern).MatchString(p.file + " " + command) })
