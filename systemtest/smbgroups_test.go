@@ -90,6 +90,11 @@ func TestSMBGroupsAndAdministrator(t *testing.T) {
 		o.awaitLogin(at, "dee", password, false)
 		o.run("user delete cy")
 		o.awaitLogin(at, "cy", password, false)
+		// This command does not wait, and the node rejects new logins before it closes sessions.
+		c.waitUntil(time.Minute, "the end of cy's session", func(context.Context) (bool, error) {
+			_, err := clients["cy"].Read(c.ctx, at, "cy/diary")
+			return err != nil, nil
+		})
 		expectClosed("cy", "cy/diary")
 		awaitOpen("ann", "cy/diary")
 		if list := c.runCLI("user", "group", "list").stdout; !strings.Contains(list, "ann,dee") || strings.Contains(list, "cy") {
