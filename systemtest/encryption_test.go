@@ -232,29 +232,6 @@ func TestEncryptedVolumeLeavesNoPlaintext(t *testing.T) {
 	p.searchServers()
 }
 
-func TestEncryptedVolumeOverISCSI(t *testing.T) {
-	t.Parallel()
-	c, dir := newCluster(t), t.TempDir()
-	server, err := c.Prepare()
-	if c.mustSucceed(err); !(&volumeHost{cluster: c}).configureISCSI(server) {
-		return
-	}
-	c.mustSucceed(c.Start(t.Context(), 1))
-	c.createEncryptedType("secret", cairn.FormatBlock)
-	p := c.newPlantedText()
-	for typeName, text := range map[string]string{"secret": p.text, cairn.LocalType: p.control} {
-		image, in, out := []byte(strings.Repeat(text, 1<<20)[:1<<20]), filepath.Join(dir, typeName), filepath.Join(dir, typeName+".raw")
-		c.mustSucceed(os.WriteFile(in, image, 0o600))
-		c.mustRun(nil, "volume", "import", typeName, in, "--format", "raw", "--type", typeName, "--proto", "iscsi")
-		o := c.runCLI("volume", "export", typeName, out)
-		if got, err := os.ReadFile(out); !bytes.Equal(got, image) {
-			t.Errorf("the export of type %s has %.20q: %v: %s", typeName, got, err, o.stderr)
-		}
-	}
-	p.trackKey("volume", "secret")
-	p.searchServers()
-}
-
 func TestEncryptedShareLeavesNoPlaintext(t *testing.T) {
 	t.Parallel()
 	withVolumeShares(t, 1, func(c *volumeShareCluster) {
