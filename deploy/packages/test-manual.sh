@@ -131,4 +131,5 @@ left=$(find "$work/n2"/{etc,usr} -xdev -iname '*cairn*' ! -name Pitcairn)
 step "the archive"
 cp bin/packages/cairn-*-linux-"$(dpkg --print-architecture)".tar.gz "$work/n2/root"
 page archive | on n2
+on n2 <<<'sed -i "1i unlock_command = \"cat /run/secret\"" /etc/cairn/cairn.toml' # The purge has removed it.
 on n2 <<<'cairn server --check --config /etc/cairn/cairn.toml; test -x /usr/bin/cairn'
