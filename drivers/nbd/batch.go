@@ -4,6 +4,7 @@ import (
 	"io"
 	"net"
 
+	"github.com/cairn-storage/cairn/internal/block/export"
 	"github.com/cairn-storage/cairn/internal/socket"
 	"github.com/cairn-storage/cairn/internal/tlsbatch"
 )
@@ -79,16 +80,16 @@ func (b *batchConn) Read(p []byte) (int, error) {
 
 // reserveBatchBuffer returns a buffer for the TLS records of a message of the given length. It
 // returns nil if batching does not pay, or if the memory budget is exhausted.
-func (c *connection) reserveBatchBuffer(length int) *buffer {
-	if !c.encrypted || length < minBatchSize || !c.volume.memory.tryReserve(batchSize) {
+func (c *connection) reserveBatchBuffer(length int) *export.Buffer {
+	if !c.encrypted || length < minBatchSize || !c.volume.Memory.TryReserve(batchSize) {
 		return nil
 	}
-	return c.buffers.get(batchSize)
+	return c.buffers.Get(batchSize)
 }
 
-func (c *connection) releaseBatchBuffer(scratch *buffer) {
-	c.buffers.put(scratch)
-	c.volume.memory.release(batchSize)
+func (c *connection) releaseBatchBuffer(scratch *export.Buffer) {
+	c.buffers.Put(scratch)
+	c.volume.Memory.Release(batchSize)
 }
 
 // sendCachedData sends the start of a large read reply's data extent, as far as the page cache
@@ -107,18 +108,18 @@ func (c *connection) sendCachedData(q request, offset uint64, length int, flags 
 	}
 	c.sending.Lock()
 	defer c.sending.Unlock()
-	piece := c.buffers.get(batchSize) // The request's reservation covers it.
-	defer c.buffers.put(piece)
+	piece := c.buffers.Get(batchSize) // The request's reservation covers it.
+	defer c.buffers.Put(piece)
 	for sent < length {
 		at := offset + uint64(sent)
-		if piece.length = min(batchSize, length-sent); !c.readCachedData(piece.data(), at) {
+		if piece.Length = min(batchSize, length-sent); !c.readCachedData(piece.Data(), at) {
 			break
 		}
 		pieceFlags := uint16(0)
-		if sent += piece.length; sent == length {
+		if sent += piece.Length; sent == length {
 			pieceFlags = flags
 		}
-		c.sendRepliesLocked(piece.withHeader(c.appendDataHeader(nil, q, at, uint32(piece.length), pieceFlags)))
+		c.sendRepliesLocked(piece.WithHeader(c.appendDataHeader(nil, q, at, uint32(piece.Length), pieceFlags)))
 	}
 	return sent
 }
@@ -126,5 +127,5 @@ func (c *connection) sendCachedData(q request, offset uint64, length int, flags 
 // readCachedData fills p from the page cache if the client may still be served, and reports whether
 // it did.
 func (c *connection) readCachedData(p []byte, offset uint64) bool {
-	return c.ctx.Err() == nil && c.volume.device.TryRead(p, int64(offset))
+	return c.ctx.Err() == nil && c.volume.TryRead(p, int64(offset))
 }

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 func randomBytes(t *testing.T, length int) []byte {
@@ -130,9 +131,9 @@ func TestBatchedReadNeedsFewCalls(t *testing.T) {
 }
 
 func TestBatchBuffersCountAgainstMemoryBudget(t *testing.T) {
-	c := &connection{buffers: &buffers{}}
-	c.encrypted, c.volume = true, &volume{}
-	c.volume.memory.limit = batchSize
+	c := &connection{buffers: &export.Buffers{}}
+	c.encrypted, c.volume = true, &export.Volume{}
+	c.volume.Memory.Limit = batchSize
 	for range 2 {
 		first := c.reserveBatchBuffer(maxPayload)
 		if first == nil || c.reserveBatchBuffer(maxPayload) != nil {

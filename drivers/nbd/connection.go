@@ -9,7 +9,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"golang.org/x/sync/semaphore"
+	"github.com/cairn-storage/cairn/internal/block/export"
+	"github.com/cairn-storage/cairn/internal/socket"
 )
 
 const (
@@ -26,57 +27,47 @@ type connection struct {
 	session
 	raw     *batchConn // the transport beneath TLS
 	in      *bufio.Reader
-	buffers *buffers
+	buffers *export.Buffers
 	// Only the reading goroutine uses its batch, and it finishes the batch before it blocks.
 	pending []byte    // replies
 	missed  []request // small reads whose data was not cached
-	started writeQueue
-	flushes flushQueue
-	budget  *semaphore.Weighted
+	started export.Backlog[startedWrite]
+	flushes export.Backlog[request]
 
-	ctx    context.Context // canceled when the connection is aborted
-	cancel context.CancelFunc
+	access *export.Session
+	ctx    context.Context // that of access
 	work   sync.WaitGroup
-	done   chan struct{} // closed after the last request has finished
-	// failure is the client's protocol violation, if any. It is valid once done is closed.
+	// failure is the client's protocol violation, if any. It is valid once work has ended.
 	failure error
 
 	sending  sync.Mutex
 	clientID atomic.Uint64 // from cmdResume, or 0
 }
 
-func newConnection(ctx context.Context, negotiated session, raw *batchConn, b *buffers) *connection {
-	c := &connection{
-		session: negotiated, raw: raw, buffers: b, in: bufio.NewReaderSize(negotiated.conn, readAhead),
-		budget: semaphore.NewWeighted(maxPayload), done: make(chan struct{}),
-	}
-	c.ctx, c.cancel = context.WithCancel(ctx)
+func newConnection(ctx context.Context, negotiated session, raw *batchConn, b *export.Buffers) *connection {
+	c := &connection{session: negotiated, raw: raw, buffers: b, in: bufio.NewReaderSize(negotiated.conn, readAhead)}
+	c.access = c.volume.NewSession(ctx, c)
+	c.ctx = c.access.Context()
 	raw.beforeRead = c.finishBatch
 	return c
 }
 
-// abort closes the connection without waiting for in-flight requests.
-func (c *connection) abort() {
-	c.cancel()
-	// Closing loses nothing, because the client resends unacknowledged requests.
-	_ = c.raw.Close()
-}
+// Interrupt implements export.Host. Closing loses nothing, because the client resends unacknowledged
+// requests.
+func (c *connection) Interrupt() { _ = c.raw.Close() }
 
-// isBusy reports whether a request is in flight, or Suspend has paused the connection.
-func (c *connection) isBusy() bool {
-	if !c.budget.TryAcquire(maxPayload) {
-		return true
-	}
-	c.budget.Release(maxPayload)
-	return false
-}
+// HasLeft implements export.Host.
+func (c *connection) HasLeft() bool { return c.raw.HasPeerClosed() }
 
 // serve handles requests until either side closes the connection, and returns when the last request
 // has finished. It returns an error only for a protocol violation.
 func (c *connection) serve() error {
-	defer close(c.done)
-	defer c.volume.removeConnection(c)
-	defer c.cancel()
+	defer c.access.End()
+	if !c.access.Start() || c.access.AwaitRevoked() != nil {
+		c.access.Abort() // The client's rule or the export was removed meanwhile.
+		return nil
+	}
+	socket.AllowBlocking(c.raw.Conn, nil)
 	c.work.Go(c.readRequests)
 	c.work.Wait()
 	return c.failure
@@ -98,7 +89,7 @@ func (c *connection) readRequests() {
 	case result != codeOK:
 		c.replyError(q, result)
 	case q.command == cmdFlush:
-		c.executeFlushes(q)
+		c.executeFlushes()
 		return
 	default:
 		c.executeRequest(q, payload)
@@ -108,22 +99,22 @@ func (c *connection) readRequests() {
 
 // readUntilBlocking returns the first request that is invalid or may block. After an error the
 // connection must be closed.
-func (c *connection) readUntilBlocking() (request, *buffer, code, error) {
+func (c *connection) readUntilBlocking() (request, *export.Buffer, code, error) {
 	for c.ctx.Err() == nil {
 		q, err := c.readRequest()
 		if err != nil {
 			return q, nil, 0, err
 		}
-		if !c.volume.memory.tryReserve(q.maxMemory()) {
+		if !c.volume.Memory.TryReserve(q.maxMemory()) {
 			if err := c.executeWithSmallBuffer(q); err != nil {
 				return q, nil, 0, err
 			}
 			continue
 		}
-		var payload *buffer
+		var payload *export.Buffer
 		if q.command == cmdWrite {
-			payload = c.buffers.get(int(q.length))
-			if err := c.readFull(payload.data()); err != nil {
+			payload = c.buffers.Get(int(q.length))
+			if err := c.readFull(payload.Data()); err != nil {
 				c.releaseRequest(q, payload)
 				return q, nil, 0, err
 			}
@@ -135,7 +126,7 @@ func (c *connection) readUntilBlocking() (request, *buffer, code, error) {
 			c.releaseRequest(q, payload)
 			break
 		}
-		if c.volume.startRequest(&q); !c.tryInline(q, payload) {
+		if q.startedAt = c.volume.Now(); !c.tryInline(q, payload) {
 			return q, payload, codeOK, nil
 		}
 	}
@@ -163,11 +154,11 @@ func (c *connection) readRequest() (request, error) {
 	case q.command == cmdWrite && q.length > maxPayload:
 		return q, violation("write exceeds the maximum payload size")
 	}
-	if c.budget.TryAcquire(q.inFlightCost()) {
+	if c.access.Budget.TryAcquire(q.inFlightCost()) {
 		return q, nil
 	}
 	c.finishBatch()
-	return q, c.budget.Acquire(c.ctx, q.inFlightCost())
+	return q, c.access.Budget.Acquire(c.ctx, q.inFlightCost())
 }
 
 // inFlightCost returns how many bytes the request counts against the connection's in-flight limit.
@@ -181,20 +172,20 @@ func (q request) inFlightCost() int64 {
 
 // releaseRequest counts a request, and frees its buffer, its memory reservation and its part of the
 // connection's in-flight limit.
-func (c *connection) releaseRequest(q request, payload *buffer) {
-	c.volume.countRequest(q)
+func (c *connection) releaseRequest(q request, payload *export.Buffer) {
+	c.volume.CountRequest(q.forVolume(), q.startedAt)
 	if payload != nil {
-		c.buffers.put(payload)
+		c.buffers.Put(payload)
 	}
-	c.volume.memory.release(q.maxMemory())
-	c.budget.Release(q.inFlightCost())
+	c.volume.Memory.Release(q.maxMemory())
+	c.access.Budget.Release(q.inFlightCost())
 }
 
 // readFull fills p from the client.
 func (c *connection) readFull(p []byte) error {
 	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
 		defer c.releaseBatchBuffer(scratch)
-		return c.raw.readBatched(c.in, p, scratch.data())
+		return c.raw.readBatched(c.in, p, scratch.Data())
 	}
 	_, err := io.ReadFull(c.in, p)
 	return err
@@ -220,12 +211,12 @@ func (c *connection) sendRepliesLocked(p []byte) {
 	var err error
 	if scratch := c.reserveBatchBuffer(len(p)); scratch != nil {
 		defer c.releaseBatchBuffer(scratch)
-		err = c.raw.out.Send(c.conn, p, scratch.data())
+		err = c.raw.out.Send(c.conn, p, scratch.Data())
 	} else {
 		_, err = c.conn.Write(p)
 	}
 	if err != nil {
-		c.abort()
+		c.access.Abort()
 	}
 }
 
@@ -248,13 +239,13 @@ func allowedFlags(c command) (flags uint16, known bool) {
 func (c *connection) validateRequest(q request) code {
 	flags, known := allowedFlags(q.command)
 	isWrite := q.command == cmdWrite || q.command == cmdTrim || q.command == cmdWriteZeroes
-	size := uint64(c.volume.settings.Load().size)
+	size := uint64(c.volume.Settings().Size)
 	switch {
 	case q.command == cmdResume && q.offset != 0 && q.length == 0:
 		return codeOK
 	case !known, q.flags&^(flags|flagFUA) != 0, q.flags&flagDF != 0 && !c.structured, q.command == cmdBlockStatus && !c.allocation:
 		return codeInvalid
-	case isWrite && c.level < levelWrite:
+	case isWrite && c.level < export.LevelWrite:
 		return codePerm
 	case q.command == cmdFlush:
 		return codeOK

@@ -16,7 +16,6 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/internal/block"
-	"github.com/cairn-storage/cairn/internal/block/hostio"
 )
 
 // attachLoopDevice attaches image to a loop device and returns the device's path.
@@ -38,16 +37,16 @@ func TestExtentsCoverUnalignedRanges(t *testing.T) {
 	const size = 256 << 10
 	f := newFixture(t, nil)
 	f.spec.Root = f.createFile("device", size)
-	d, err := f.e.openDevice(f.ctx, new(volume), f.spec)
-	f.must(err)
-	defer d.close()
+	f.spec.Size = size
+	f.mustExport()
+	c, v := f.mustConnect(writer), f.findExport(testVolume).Volume
 	random, content := rand.New(rand.NewPCG(testseed.Get(t), 0)), make([]byte, size)
 	for range 100 {
 		written, at := random.Int64N(size), random.Int64N(size)
 		content[written] = 1
-		f.must(d.Device.Write(f.ctx, []byte{1}, written))
+		f.must(c.write(uint64(written), "\x01"))
 		end := at + 1 + random.Int64N(size-at)
-		found, err := d.listExtents(f.ctx, at, end, size)
+		found, err := listExtents(f.ctx, v, at, end, size)
 		f.must(err)
 		for _, e := range found {
 			if e.length <= 0 || at+e.length > end || e.hole && slices.Contains(content[at:at+e.length], 1) {
@@ -77,8 +76,7 @@ func (d *fragmentedDevice) Extents(_ context.Context, r drivers.Range) (data []d
 
 func TestRequestForOneExtentFindsFewOthers(t *testing.T) {
 	fragmented := &fragmentedDevice{}
-	d := device{Executor: hostio.Executor{Device: fragmented, MayServe: func() bool { return true }}}
-	if got, err := d.listExtents(t.Context(), 0, 1<<30, 1); err != nil || !slices.Equal(got, []extent{{4096, false}}) || fragmented.found > 16 {
+	if got, err := listExtents(t.Context(), fragmented, 0, 1<<30, 1); err != nil || !slices.Equal(got, []extent{{4096, false}}) || fragmented.found > 16 {
 		t.Errorf("listExtents() = %v, %v after finding %d extents", got, err, fragmented.found)
 	}
 }

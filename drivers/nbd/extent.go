@@ -13,6 +13,10 @@ type extent struct {
 	hole   bool
 }
 
+type extentFinder interface {
+	Extents(ctx context.Context, r drivers.Range) ([]drivers.Range, error)
+}
+
 // A long range is searched in growing windows. QEMU requests one extent at a time, so the size of
 // the first window depends on the number of extents.
 const (
@@ -22,7 +26,7 @@ const (
 
 // listExtents returns the first extents between offset and end, in order: at least one and at most
 // limit.
-func (d *device) listExtents(ctx context.Context, offset, end int64, limit int) (found []extent, err error) {
+func listExtents(ctx context.Context, d extentFinder, offset, end int64, limit int) (found []extent, err error) {
 	var data []drivers.Range
 	at := offset
 	for window := min(int64(limit)*windowPerExtent, maxFirstWindow); at < end && len(data) <= (limit+1)/2; window *= 4 {

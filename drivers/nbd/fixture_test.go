@@ -16,6 +16,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 // testTimeout bounds every wait, so that a hang fails the test that caused it.
@@ -116,6 +117,11 @@ func (f *fixture) mustExport() string {
 	at, err := f.e.Export(f.ctx, f.spec)
 	f.must(err)
 	return at[0].URL
+}
+
+// findExport returns the volume or snapshot with the ID.
+func (f *fixture) findExport(id string) export.Access {
+	return f.e.Find(id, func(*cairn.AccessRule) bool { return true })
 }
 
 // checkOnDisk fails the test unless the volume's file contains want at offset.

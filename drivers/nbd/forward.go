@@ -12,6 +12,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 const (
@@ -51,7 +52,7 @@ type Route struct {
 // that the volume exists.
 func (r Route) allowsClient(cred credential) bool {
 	cred.certificate = "" // Certificates are not forwarded.
-	return (&settings{spec: drivers.ExportSpec{Rules: r.Rules}}).accessLevel(cred) != levelNone
+	return export.LevelOf(drivers.ExportSpec{Rules: r.Rules}, cred.matches) != export.LevelNone
 }
 
 // upstream is the connection to the node that serves a forwarded client.
@@ -69,12 +70,12 @@ func (u *upstream) close() { _ = u.server.Conn().(*tls.Conn).NetConn().Close() }
 
 // locateVolume finds a volume on this node or, through Forwarding, on another one. A forwarded
 // query is never forwarded again, so nodes with different views of the state create no loop.
-func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) (volumeAccess, error) {
+func (e *Exporter) locateVolume(ctx context.Context, q query, slot *export.Slot) (volumeAccess, error) {
 	f, start := e.config.Forwarding, time.Now()
 	for {
 		found, err := e.findLocalVolume(ctx, q.credential)
 		if err == nil {
-			return found, slot.acquireSlot()
+			return found, acquireSlot(slot)
 		}
 		if f == nil || q.isForwarded || !isTransientLookupError(err) {
 			return volumeAccess{}, err
@@ -83,7 +84,7 @@ func (e *Exporter) locateVolume(ctx context.Context, q query, slot *clientSlot) 
 		if !route.allowsClient(q.credential) {
 			return volumeAccess{}, err
 		}
-		if err := slot.acquireSlot(); err != nil || q.isProbe {
+		if err := acquireSlot(slot); err != nil || q.isProbe {
 			return volumeAccess{}, err
 		}
 		if route.Address != "" {
@@ -156,7 +157,7 @@ func (f *Forwarding) proxyTraffic(ctx context.Context, negotiated session, raw n
 		// The client has stopped sending. Give it time to read the remaining replies.
 		select {
 		case <-ctx.Done():
-		case <-time.After(drainTimeout):
+		case <-time.After(export.DrainTimeout):
 		}
 	})
 	ticker := time.NewTicker(routeCheckInterval)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 // Limits on what an unauthenticated client may send.
@@ -24,7 +25,7 @@ const (
 const (
 	minBlock       = 1
 	preferredBlock = 4096
-	maxPayload     = 32 << 20
+	maxPayload     = export.MaxPayload
 )
 
 // errClosed means that the connection was closed normally, so no reply is sent.
@@ -41,9 +42,9 @@ func (r *optionError) Error() string { return r.text }
 // volumeAccess describes a volume and the access that one client is granted to it.
 type volumeAccess struct {
 	// volume is the local volume, or nil if another node serves it.
-	volume     *volume
+	volume     *export.Volume
 	upstream   *upstream // connection to the serving node; nil for a local volume
-	level      level
+	level      export.Level
 	size       int64
 	sectorSize int64
 	state      nbdclient.State
@@ -80,7 +81,7 @@ func (o volumeAccess) transmissionFlags(structured bool) uint16 {
 		return o.upstream.server.Flags
 	}
 	flags := volumeHasFlags | volumeFlush | volumeFUA | volumeMultiConn | volumeCache
-	if o.level < levelIncoming {
+	if o.level < export.LevelIncoming {
 		flags |= volumeReadOnly
 	} else {
 		flags |= volumeTrim | volumeZeroes | volumeFastZeroes

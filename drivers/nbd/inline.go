@@ -1,37 +1,27 @@
 package nbd
 
-import "time"
+import "github.com/cairn-storage/cairn/internal/block/export"
 
 // A connection's reader executes small requests inline if they cannot block. This avoids starting a
 // goroutine and lets it batch the replies.
-
-const (
-	// maxInlineSize is the largest read or write that the reader executes inline.
-	maxInlineSize = 32 << 10
-	// A write that takes longer than slowWriteThreshold has waited for the disk instead of only
-	// copying into the page cache. The next writes probably will too, so none runs inline for
-	// slowWriteCooldown.
-	slowWriteThreshold = 10 * time.Millisecond
-	slowWriteCooldown  = 100 * time.Millisecond
-)
 
 // reserveReplySpace returns the pending replies with spare capacity for length more bytes. It sends
 // them first if the buffer is full.
 func (c *connection) reserveReplySpace(length int) []byte {
 	if len(c.pending)+length > cap(c.pending) {
 		if c.sendPendingReplies(); c.pending == nil {
-			c.pending = make([]byte, 0, 4*maxInlineSize)
+			c.pending = make([]byte, 0, 4*export.MaxInlineSize)
 		}
 	}
 	return c.pending
 }
 
 // tryInline adds a request to the batch if it can. The caller must then not release the request.
-func (c *connection) tryInline(q request, payload *buffer) bool {
+func (c *connection) tryInline(q request, payload *export.Buffer) bool {
 	switch {
 	case q.command == cmdFlush:
-		return c.flushes.join(q)
-	case q.length == 0 || q.length > maxInlineSize:
+		return !c.flushes.Push(q)
+	case q.length == 0 || q.length > export.MaxInlineSize:
 		return false
 	case q.command == cmdRead:
 		if !c.tryInlineRead(q) {
@@ -63,7 +53,7 @@ func (c *connection) tryInlineRead(q request) bool {
 	length := int(q.length)
 	b := c.appendDataHeader(c.reserveReplySpace(dataSize+length), q, q.offset, q.length, chunkDone)
 	end := len(b) + length
-	if !c.volume.device.TryRead(b[len(b):end], int64(q.offset)) {
+	if !c.volume.TryRead(b[len(b):end], int64(q.offset)) {
 		return false
 	}
 	c.pending = b[:end]
@@ -71,21 +61,19 @@ func (c *connection) tryInlineRead(q request) bool {
 	return true
 }
 
-// tryInlineWrite executes or starts a small write unless the volume is quiesced, a recent write was
-// slow, or a snapshot needs a copy first. If it returns true, the caller must not release the request.
-func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
-	v, start := c.volume, time.Now()
-	if q.flags&flagFUA != 0 || start.UnixNano() < v.slowUntil.Load() || !v.writers.TryAcquire(1) {
+// tryInlineWrite executes or starts a small write if that needs no waiting. If it returns true, the
+// caller must not release the request.
+func (c *connection) tryInlineWrite(q request, payload *export.Buffer) bool {
+	if q.flags&flagFUA != 0 {
 		return false
 	}
-	// No snapshot can start while this is one of the writers.
-	isStarted, pending, err := v.device.TryWrite(c.ctx, payload.data(), int64(q.offset))
-	if v.endInlineWrite(start); !isStarted {
+	isStarted, pending, err := c.volume.TryWrite(c.ctx, payload.Data(), int64(q.offset))
+	if !isStarted {
 		return false
 	}
 	if pending != nil {
-		c.buffers.put(payload)
-		if c.started.push(startedWrite{q, pending}) {
+		c.buffers.Put(payload)
+		if c.started.Push(startedWrite{q, pending}) {
 			c.work.Go(c.finishStartedWrites)
 		}
 		return true
@@ -97,11 +85,4 @@ func (c *connection) tryInlineWrite(q request, payload *buffer) bool {
 	}
 	c.releaseRequest(q, payload)
 	return true
-}
-
-func (v *volume) endInlineWrite(start time.Time) {
-	v.writers.Release(1)
-	if now := time.Now(); now.Sub(start) > slowWriteThreshold {
-		v.slowUntil.Store(now.Add(slowWriteCooldown).UnixNano())
-	}
 }

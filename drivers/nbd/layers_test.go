@@ -14,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 const layeredSize = 8 << 20
@@ -62,7 +63,7 @@ func (f *layeredFixture) snapshot() (id drivers.ExportID, c *client, want string
 	spec.Root = object.Root
 	_, err = f.e.Export(f.ctx, spec)
 	f.must(err)
-	c, err = f.connectToExport(exportName(spec) + "/" + reader)
+	c, err = f.connectToExport(export.Name(spec) + "/" + reader)
 	f.must(err)
 	return spec.ID, c, f.readBackingFile(0, layeredSize)
 }
@@ -140,8 +141,7 @@ func TestLayeredSnapshotReportsItsOwnHoles(t *testing.T) {
 	c := f.mustConnect(writer)
 	f.must(errors.Join(c.write(7<<20, "new"), c.sendRequest(cmdTrim, 0, 0, 2<<20, ""), c.expectSuccess()))
 	f.must(errors.Join(snapshot.flush(), snapshot.sendRequest(cmdCache, 0, 0, 4096, ""), snapshot.expectSuccess()))
-	v, _ := f.e.lookupExport(id)
-	got, err := v.device.listExtents(f.ctx, 0, layeredSize, maxStatusExtents)
+	got, err := listExtents(f.ctx, f.findExport(string(id.Snapshot)).Volume, 0, layeredSize, maxStatusExtents)
 	if want := []extent{{6 << 20, false}, {2 << 20, true}}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("extents: %v, %v; want %v", got, err, want)
 	}
@@ -158,8 +158,7 @@ func TestTruncatedSnapshotIsNotServedAsZeros(t *testing.T) {
 	f.must(err)
 	_, err = f.e.Export(f.ctx, spec)
 	f.must(errors.Join(err, os.Truncate(fullCopy.Root, 1<<20)))
-	v, _ := f.e.lookupExport(spec.ID)
-	got, err := v.device.listExtents(f.ctx, 0, layeredSize, maxStatusExtents)
+	got, err := listExtents(f.ctx, f.findExport(export.Name(spec)).Volume, 0, layeredSize, maxStatusExtents)
 	if want := []extent{{layeredSize, false}}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("extents: %v, %v; want %v", got, err, want)
 	}

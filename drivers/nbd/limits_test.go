@@ -14,7 +14,8 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
+	"github.com/cairn-storage/cairn/internal/block/export"
+	"github.com/cairn-storage/cairn/internal/connlimit"
 )
 
 // TestIdleConnectionsDoNotLockOutClients checks that a client can attach despite 1,000 idle
@@ -78,7 +79,7 @@ func TestConnectionLimitPerAddress(t *testing.T) {
 func TestAbandonedConnectionsDoNotLockOutHost(t *testing.T) {
 	for name, requests := range map[string]int{"all requests are read": 1, "the reader waits": maxInFlight + 2} {
 		t.Run(name, func(t *testing.T) {
-			waiting, mirrorsAreBack := make(chan struct{}, maxConnections*requests), make(chan struct{})
+			waiting, mirrorsAreBack := make(chan struct{}, export.MaxSessions*requests), make(chan struct{})
 			f := newMirroredFixture(t, &recordingPrimary{wait: func(ctx context.Context) error {
 				waiting <- struct{}{}
 				select {
@@ -95,7 +96,7 @@ func TestAbandonedConnectionsDoNotLockOutHost(t *testing.T) {
 				return f.runHandshake(conn, testVolume+"/"+writer)
 			}
 			var hosts []*client
-			for range maxConnections {
+			for range export.MaxSessions {
 				host, err := connect()
 				f.must(err)
 				f.must(host.sendRequest(cmdFlush, 0, 0, 0, ""))
@@ -159,7 +160,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if grown, limit := heap()-before, int64(nodeMemory+len(stalled)*256<<10); grown > limit {
+		if grown, limit := heap()-before, int64(export.NodeMemory+len(stalled)*256<<10); grown > limit {
 			t.Errorf("the heap grew by %d MiB, want at most %d MiB", grown>>20, limit>>20)
 		}
 		other := f.mustConnect(writer)
@@ -168,8 +169,8 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 			f.must(c.Close())
 		}
 		f.served.Wait()
-		if used := f.e.memory.used.Load(); used != 0 {
-			t.Errorf("%d bytes are still reserved", used)
+		if !f.e.Memory.TryReserve(export.NodeMemory) {
+			t.Error("memory is still reserved")
 		}
 	})
 }
@@ -178,7 +179,7 @@ func TestStalledClientsHoldBoundedMemory(t *testing.T) {
 // memory budget is exhausted.
 func TestRequestsWorkWhenMemoryBudgetIsExhausted(t *testing.T) {
 	f := newFixture(t, nil)
-	f.e.memory.used.Store(nodeMemory)
+	f.e.Memory.Limit = 0
 	c, data := f.mustConnect(writer), strings.Repeat("0123456", 3*pieceSize/7+100)
 	f.must(c.write(5, data))
 	f.checkOnDisk(5, data)

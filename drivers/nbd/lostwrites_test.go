@@ -42,7 +42,7 @@ func TestFlushFailsUntilAllWritersAreDetached(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			stateDir := t.TempDir()
 			f := newFixture(t, func(c *Config) { c.StateDir = stateDir })
-			failed, _ := f.e.lookupExport(f.spec.ID)
+			failed := f.findExport(testVolume)
 			f.failOneFlush()
 			f.spec.Rules = append(f.spec.Rules, userRule("second", "second-secret", cairn.AccessRW))
 			for _, step := range []struct {
@@ -65,7 +65,7 @@ func TestFlushFailsUntilAllWritersAreDetached(t *testing.T) {
 					t.Errorf("%s: flush: %v", step.name, err)
 				}
 			}
-			if reopened, _ := f.e.lookupExport(f.spec.ID); reopened.verifier == failed.verifier {
+			if f.findExport(testVolume).Verifier == failed.Verifier {
 				t.Error("the verifier hides the loss")
 			}
 			if left, err := os.ReadDir(stateDir); len(left) > 0 || err != nil {

@@ -1,64 +1,33 @@
 package nbd
 
-import "sync/atomic"
+import "github.com/cairn-storage/cairn/internal/block/export"
 
-const (
-	// nodeMemory and volumeMemory limit the memory of concurrent requests, including their
-	// payloads.
-	nodeMemory   = 256 << 20
-	volumeMemory = 96 << 20
-	// requestOverhead accounts for the stack of a request's goroutine.
-	requestOverhead = 16 << 10
-	// pieceSize is the buffer size for a request that runs without a memory reservation.
-	pieceSize = 64 << 10
-)
-
-// memoryBudget limits the memory of requests. Reservations also count against its parent.
-type memoryBudget struct {
-	limit  int64
-	parent *memoryBudget
-	used   atomic.Int64
-}
-
-// tryReserve reserves size bytes if they are available. It never waits, because a stalled client or
-// a hung disk may hold the memory.
-func (a *memoryBudget) tryReserve(size int64) bool {
-	if a.used.Add(size) <= a.limit && (a.parent == nil || a.parent.tryReserve(size)) {
-		return true
-	}
-	a.used.Add(-size)
-	return false
-}
-
-func (a *memoryBudget) release(size int64) {
-	for ; a != nil; a = a.parent {
-		a.used.Add(-size)
-	}
-}
+// pieceSize is the buffer size for a request that runs without a memory reservation.
+const pieceSize = 64 << 10
 
 // maxMemory returns the most memory that the request can use.
 func (q request) maxMemory() int64 {
 	if q.command == cmdRead || q.command == cmdWrite {
-		return requestOverhead + minBufferSize<<sizeClass(int(min(q.length, maxPayload)))
+		return export.RequestOverhead + export.BufferSize(int(min(q.length, maxPayload)))
 	}
 	// Other commands need at most 2*pieceSize bytes: for an extent list and its reply, or for a
 	// buffer of zeros.
-	return requestOverhead + 2*pieceSize
+	return export.RequestOverhead + 2*pieceSize
 }
 
 // executeWithSmallBuffer runs a request when the memory budget is exhausted. It uses a small buffer
 // and finishes before the next request is read, so the client is slower but gets no error. After an
 // error the connection must be closed.
 func (c *connection) executeWithSmallBuffer(q request) error {
-	defer c.budget.Release(q.inFlightCost())
+	defer c.access.Budget.Release(q.inFlightCost())
 	c.finishBatch()
 	result := c.validateRequest(q)
 	if result == codeOK {
 		if !c.waitForRateLimit(q) {
 			return errClosed
 		}
-		c.volume.startRequest(&q)
-		defer c.volume.countRequest(q)
+		q.startedAt = c.volume.Now()
+		defer c.volume.CountRequest(q.forVolume(), q.startedAt)
 	}
 	switch {
 	case q.command == cmdWrite:
@@ -76,16 +45,16 @@ func (c *connection) executeWithSmallBuffer(q request) error {
 // writeInPieces executes a write through a small buffer. It consumes the complete payload even if
 // the write is rejected or fails.
 func (c *connection) writeInPieces(q request, result code) error {
-	payload := c.buffers.get(pieceSize)
-	defer c.buffers.put(payload)
+	payload := c.buffers.Get(pieceSize)
+	defer c.buffers.Put(payload)
 	var failure error
 	for done := uint32(0); done < q.length; done += pieceSize {
 		part := request{command: cmdWrite, offset: q.offset + uint64(done), length: min(pieceSize, q.length-done)}
 		if done+part.length == q.length {
 			part.flags = q.flags // FUA on the last piece makes all pieces durable.
 		}
-		payload.length = int(part.length)
-		if err := c.readFull(payload.data()); err != nil {
+		payload.Length = int(part.length)
+		if err := c.readFull(payload.Data()); err != nil {
 			return err
 		}
 		if result == codeOK && failure == nil {
@@ -103,15 +72,15 @@ func (c *connection) writeInPieces(q request, result code) error {
 // readInPieces executes a read through a small buffer. It reads the range twice, because a reply
 // cannot report an error after its header. The page cache serves the second read.
 func (c *connection) readInPieces(q request) {
-	part := c.buffers.get(pieceSize)
-	defer c.buffers.put(part)
+	part := c.buffers.Get(pieceSize)
+	defer c.buffers.Put(part)
 	forEachPiece := func(use func([]byte) error) error {
 		for done := uint32(0); done < q.length; done += pieceSize {
-			part.length = int(min(pieceSize, q.length-done))
-			if err := c.readDevice(part.data(), int64(q.offset)+int64(done)); err != nil {
+			part.Length = int(min(pieceSize, q.length-done))
+			if err := c.readDevice(part.Data(), int64(q.offset)+int64(done)); err != nil {
 				return err
 			}
-			if err := use(part.data()); err != nil {
+			if err := use(part.Data()); err != nil {
 				return err
 			}
 		}
@@ -128,6 +97,6 @@ func (c *connection) readInPieces(q request) {
 		return err
 	}
 	if write(c.appendDataHeader(nil, q, q.offset, q.length, chunkDone)) != nil || forEachPiece(write) != nil {
-		c.abort()
+		c.access.Abort()
 	}
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 // recordingPrimary records the exporter's calls. Package mirror tests what they do.
@@ -184,12 +185,12 @@ func TestHungReadsOfPrimaryAreLimited(t *testing.T) {
 		}}
 		f := newMirroredFixture(t, primary)
 		host := f.mustConnect(reader)
-		for range volumeThreads + 1 {
+		for range export.VolumeThreads + 1 {
 			f.must(host.sendRequest(cmdRead, 0, 0, 4, ""))
 		}
 		synctest.Wait()
-		if got := strings.Count(primary.recorded(), "view"); got != volumeThreads {
-			t.Errorf("%d reads are running, want %d", got, volumeThreads)
+		if got := strings.Count(primary.recorded(), "view"); got != export.VolumeThreads {
+			t.Errorf("%d reads are running, want %d", got, export.VolumeThreads)
 		}
 		f.must(f.e.Unexport(f.ctx, f.spec.ID))
 	})

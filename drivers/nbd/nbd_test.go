@@ -12,6 +12,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 func TestSecretAuthenticatesClient(t *testing.T) {
@@ -284,7 +285,7 @@ func TestStalledClientBlocksNoOthers(t *testing.T) {
 	f := newFixture(t, nil)
 	stalled := f.mustConnect(writer)
 	f.must(stalled.sendRequest(cmdWrite, flagFUA, 0, 5, "first"))
-	for range 2 * volumeThreads {
+	for range 2 * export.VolumeThreads {
 		// The server stops reading at the connection's in-flight limit.
 		f.must(stalled.SetWriteDeadline(time.Now().Add(50 * time.Millisecond)))
 		if stalled.sendRequest(cmdRead, 0, 0, 128<<10, "") != nil {

@@ -176,7 +176,7 @@ type request struct {
 	cookie  uint64
 	offset  uint64
 	length  uint32
-	// startedAt is when the request was admitted, relative to volume.openedAt, or 0 if it was not.
+	// startedAt is Volume.Now when the request was admitted, or 0 if it was not.
 	startedAt time.Duration
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 const (
@@ -19,7 +20,7 @@ const (
 )
 
 // executeRequest runs a valid request and sends its reply.
-func (c *connection) executeRequest(q request, payload *buffer) {
+func (c *connection) executeRequest(q request, payload *export.Buffer) {
 	switch q.command {
 	case cmdRead:
 		c.executeRead(q)
@@ -28,16 +29,14 @@ func (c *connection) executeRequest(q request, payload *buffer) {
 	case cmdResume:
 		c.executeResume(q)
 	case cmdCache:
-		c.replyResult(q, c.execute(q, nil))
+		c.replyResult(q, c.abortIfInterrupted(c.volume.Read(c.ctx, q.forVolume(), nil)))
 	default:
 		c.replyResult(q, c.executeWrite(q, payload))
 	}
 }
 
-// execute runs a request on the device. It holds no thread while the reply is sent, so a client that
-// does not read replies blocks no other client.
-func (c *connection) execute(q request, data []byte) error {
-	return c.abortIfInterrupted(c.volume.device.Execute(c.ctx, nbdclient.Request{Flags: q.flags, Command: uint16(q.command), Offset: q.offset, Length: q.length}, data))
+func (q request) forVolume() nbdclient.Request {
+	return nbdclient.Request{Flags: q.flags, Command: uint16(q.command), Offset: q.offset, Length: q.length}
 }
 
 // abortIfInterrupted closes the connection if this node can no longer serve the volume, so that the
@@ -46,25 +45,22 @@ func (c *connection) abortIfInterrupted(err error) error {
 	if err == nil || !errors.Is(err, cairn.ErrStale) && c.ctx.Err() == nil {
 		return err
 	}
-	c.abort()
+	c.access.Abort()
 	return errClosed
 }
 
 func (c *connection) readDevice(p []byte, offset int64) error {
-	return c.execute(request{command: cmdRead, offset: uint64(offset), length: uint32(len(p))}, p)
+	return c.abortIfInterrupted(c.volume.Read(c.ctx, nbdclient.Request{Command: nbdclient.Read, Offset: uint64(offset), Length: uint32(len(p))}, p))
 }
 
 // executeWrite runs a write, trim, write-zeroes or flush request. It waits while the volume is
 // quiesced.
-func (c *connection) executeWrite(q request, payload *buffer) error {
-	if c.volume.writers.Acquire(c.ctx, 1) != nil {
-		return errClosed
-	}
-	defer c.volume.writers.Release(1)
+func (c *connection) executeWrite(q request, payload *export.Buffer) error {
+	var data []byte
 	if q.command == cmdWrite && q.length > 0 {
-		return c.execute(q, payload.data())
+		data = payload.Data()
 	}
-	return c.execute(q, nil)
+	return c.abortIfInterrupted(c.volume.Change(c.ctx, q.forVolume(), data))
 }
 
 // replyResult sends the reply to a request that returns no data.
@@ -83,7 +79,7 @@ func (c *connection) replyDeviceError(q request, err error) {
 	case errors.Is(err, blockfile.ErrSlowZero):
 		c.replyError(q, codeNotSup)
 	default:
-		c.volume.logDeviceError(q, err)
+		c.volume.LogDeviceError(q.forVolume(), err)
 		c.replyError(q, errorCode(err))
 	}
 }
@@ -131,7 +127,7 @@ func (c *connection) executeRead(q request) {
 }
 
 func (c *connection) listExtents(q request, limit int) (found []extent, err error) {
-	found, err = c.volume.device.listExtents(c.ctx, int64(q.offset), int64(q.offset)+int64(q.length), limit)
+	found, err = listExtents(c.ctx, c.volume, int64(q.offset), int64(q.offset)+int64(q.length), limit)
 	return found, c.abortIfInterrupted(err)
 }
 
@@ -154,13 +150,13 @@ func (c *connection) sendExtent(q request, offset uint64, part extent, flags uin
 	if offset, part.length = offset+uint64(sent), part.length-int64(sent); part.length == 0 {
 		return true
 	}
-	reply := c.buffers.get(int(part.length))
-	defer c.buffers.put(reply)
-	if err := c.readDevice(reply.data(), int64(offset)); err != nil {
+	reply := c.buffers.Get(int(part.length))
+	defer c.buffers.Put(reply)
+	if err := c.readDevice(reply.Data(), int64(offset)); err != nil {
 		c.replyDeviceError(q, err)
 		return false
 	}
-	c.sendReplies(reply.withHeader(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
+	c.sendReplies(reply.WithHeader(c.appendDataHeader(nil, q, offset, uint32(part.length), flags)))
 	return true
 }
 

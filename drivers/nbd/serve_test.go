@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 // idleListener accepts no connection.
@@ -38,14 +39,14 @@ func TestHungRequestIsDisconnectedAfterFailover(t *testing.T) {
 		guard  error
 		length time.Duration
 	}
-	const margin = 2 * epochCheckInterval
-	election, partition := period{cairn.ErrUnavailable, leaseGrace - margin}, period{cairn.ErrUnavailable, leaseGrace + margin}
+	const margin = 2 * export.EpochCheckInterval
+	election, partition := period{cairn.ErrUnavailable, export.LeaseGrace - margin}, period{cairn.ErrUnavailable, export.LeaseGrace + margin}
 	for name, c := range map[string]struct {
 		periods            []period
 		isManual           bool // whether only an operator can start a failover
 		wantHung, wantIdle bool // whether each client is disconnected
 	}{
-		"slow disk":       {periods: []period{{nil, 2 * leaseGrace}}},
+		"slow disk":       {periods: []period{{nil, 2 * export.LeaseGrace}}},
 		"new epoch":       {periods: []period{{cairn.ErrStale, margin}}, isManual: true, wantHung: true, wantIdle: true},
 		"two elections":   {periods: []period{election, {nil, margin}, election}},
 		"partition":       {periods: []period{partition}, wantHung: true},

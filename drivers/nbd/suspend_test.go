@@ -2,6 +2,8 @@ package nbd
 
 import (
 	"context"
+
+	"github.com/cairn-storage/cairn/internal/block/export"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -50,7 +52,7 @@ func TestSuspendDisconnectsOnlyStalledClient(t *testing.T) {
 		stalled, idle := f.mustConnect(writer), f.mustConnect(writer)
 		f.must(stalled.sendRequest(cmdWrite, 0, 0, 4, "ha"))
 		synctest.Wait()
-		ctx, cancel := context.WithTimeout(t.Context(), maxSuspendWait+time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), export.MaxSuspendWait+time.Second)
 		defer cancel()
 		f.must(f.e.Suspend(ctx, f.spec.ID))
 		f.mustExport()

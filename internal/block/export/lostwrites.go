@@ -1,4 +1,4 @@
-package nbd
+package export
 
 import (
 	"context"
@@ -16,11 +16,11 @@ import (
 
 // FlushFailures returns the cause for each volume whose flushes all fail because it may have lost
 // writes. It does not access any disk.
-func (e *Exporter) FlushFailures() map[cairn.ReplicaID]error {
-	e.mu.RLock()
-	defer e.mu.RUnlock()
+func (t *Table) FlushFailures() map[cairn.ReplicaID]error {
+	t.mu.RLock()
+	defer t.mu.RUnlock()
 	failures := make(map[cairn.ReplicaID]error)
-	for id, v := range e.volumes {
+	for id, v := range t.volumes {
 		if err := v.device.layers.FlushFailure(); err != nil {
 			failures[id.Replica] = err
 		}
@@ -31,8 +31,8 @@ func (e *Exporter) FlushFailures() map[cairn.ReplicaID]error {
 // canForgetFlushFailure reports whether a flush has failed, and spec admits none of the clients
 // that may have lost writes. A new connection is not enough: QEMU reconnects, repeats only the flush,
 // and would take its success for the durability of the lost writes.
-func (v *volume) canForgetFlushFailure(spec drivers.ExportSpec) bool {
-	return v.device.layers.FlushFailure() != nil && !v.isSuspended() && !hasWriter(spec, listWriters(v.settings.Load().spec))
+func (v *Volume) canForgetFlushFailure(spec drivers.ExportSpec) bool {
+	return v.device.layers.FlushFailure() != nil && !v.isSuspended() && !hasWriter(spec, listWriters(v.settings.Load().Spec))
 }
 
 // listWriters returns the IDs of the rules that admit writes.
@@ -53,11 +53,11 @@ func hasWriter(spec drivers.ExportSpec, ids []string) bool {
 // and the others are the rules whose clients may have lost writes. The empty path stores nothing.
 type failureFile string
 
-func (e *Exporter) failureFile(spec drivers.ExportSpec) failureFile {
-	if e.config.StateDir == "" || isReadOnly(spec) {
+func (t *Table) failureFile(spec drivers.ExportSpec) failureFile {
+	if t.config.StateDir == "" || IsReadOnly(spec) {
 		return ""
 	}
-	return failureFile(filepath.Join(e.config.StateDir, "failed-flush-"+string(spec.ID.Replica)))
+	return failureFile(filepath.Join(t.config.StateDir, "failed-flush-"+string(spec.ID.Replica)))
 }
 
 // applyTo makes the flushes of a newly opened volume fail, or forgets the failure if spec admits
@@ -81,14 +81,14 @@ func (f failureFile) applyTo(layers *blockvolume.Volume, spec drivers.ExportSpec
 }
 
 // storeFlushFailure updates the volume's failureFile if its flushes fail.
-func (v *volume) storeFlushFailure(layers *blockvolume.Volume) {
+func (v *Volume) storeFlushFailure(layers *blockvolume.Volume) {
 	cause := layers.FlushFailure()
 	if cause == nil || v.failureFile == "" {
 		return
 	}
 	v.failureMu.Lock()
 	defer v.failureMu.Unlock()
-	lines := append([]string{strings.ReplaceAll(cause.Error(), "\n", "; ")}, listWriters(v.settings.Load().spec)...)
+	lines := append([]string{strings.ReplaceAll(cause.Error(), "\n", "; ")}, listWriters(v.settings.Load().Spec)...)
 	text := strings.Join(lines, "\n")
 	if text == v.storedFailure {
 		return
@@ -100,9 +100,9 @@ func (v *volume) storeFlushFailure(layers *blockvolume.Volume) {
 	v.storedFailure = text
 }
 
-// discardLostWrites closes the connections of a volume whose flush has failed, and evicts its cached
+// discardLostWrites closes the sessions of a volume whose flush has failed, and evicts its cached
 // pages.
-func (v *volume) discardLostWrites(ctx context.Context) error {
+func (v *Volume) discardLostWrites(ctx context.Context) error {
 	if err := v.shutdown(ctx); err != nil {
 		return err
 	}

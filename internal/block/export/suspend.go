@@ -1,4 +1,4 @@
-package nbd
+package export
 
 import (
 	"context"
@@ -10,15 +10,15 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 )
 
-// maxSuspendWait is how long Suspend waits for a client's requests before it disconnects the client.
+// MaxSuspendWait is how long Suspend waits for a client's requests before it disconnects the client.
 // The other clients wait meanwhile.
-const maxSuspendWait = 5 * time.Second
+const MaxSuspendWait = 5 * time.Second
 
-// Suspend makes requests wait, and closes the volume's device but not its connections. Exports then
-// lists the volume without Root and Primary. The next Export continues on its device, which must
+// Suspend makes requests wait, and closes the volume's device but not its sessions. Exports then
+// lists the volume without Root and Primary. The next Apply continues on its device, which must
 // have the same data. After an error the caller must call Unexport.
-func (e *Exporter) Suspend(ctx context.Context, id drivers.ExportID) error {
-	v, _ := e.lookupExport(id)
+func (t *Table) Suspend(ctx context.Context, id drivers.ExportID) error {
+	v, _ := t.lookup(id)
 	if v == nil || v.isSuspended() {
 		return nil
 	}
@@ -31,50 +31,50 @@ func (e *Exporter) Suspend(ctx context.Context, id drivers.ExportID) error {
 	}
 	v.device.close()
 	suspended := *v.settings.Load()
-	suspended.spec.Root, suspended.spec.Primary = "", nil
+	suspended.Spec.Root, suspended.Spec.Primary = "", nil
 	v.settings.Store(&suspended)
 	return nil
 }
 
-func (v *volume) isSuspended() bool { return v.settings.Load().spec.Root == "" }
+func (v *Volume) isSuspended() bool { return v.settings.Load().Spec.Root == "" }
 
-func (v *volume) flush(ctx context.Context) error {
+func (v *Volume) flush(ctx context.Context) error {
 	opened := v.device
 	_, err := runCancelable(ctx, func() (struct{}, error) { return struct{}{}, opened.Device.Flush(ctx) }, nil)
 	return err
 }
 
-// pauseClients acquires the whole in-flight limit of each connection, so that none has a request.
-func (v *volume) pauseClients(ctx context.Context) error {
+// pauseClients acquires the whole in-flight limit of each session, so that none has a request.
+func (v *Volume) pauseClients(ctx context.Context) error {
 	v.mu.Lock()
-	v.paused = make(map[*connection]struct{})
-	running := slices.Collect(maps.Keys(v.connections))
+	v.paused = make(map[*Session]struct{})
+	running := slices.Collect(maps.Keys(v.sessions))
 	v.mu.Unlock()
-	waiting, cancel := context.WithTimeout(ctx, maxSuspendWait)
+	waiting, cancel := context.WithTimeout(ctx, MaxSuspendWait)
 	defer cancel()
 	for _, c := range running {
-		if c.budget.TryAcquire(maxPayload) || c.budget.Acquire(waiting, maxPayload) == nil {
+		if c.Budget.TryAcquire(MaxPayload) || c.Budget.Acquire(waiting, MaxPayload) == nil {
 			v.mu.Lock()
 			v.paused[c] = struct{}{}
 			v.mu.Unlock()
 		}
 	}
-	return v.disconnectClients(ctx, func(c *connection) bool {
+	return v.CloseSessions(ctx, func(c *Session) bool {
 		_, isPaused := v.paused[c]
 		return !isPaused
 	})
 }
 
 // resume continues a suspended volume on the device of spec. After an error it stays suspended.
-func (e *Exporter) resume(ctx context.Context, v *volume, spec drivers.ExportSpec) error {
-	opened, err := e.openDevice(ctx, v, spec)
+func (t *Table) resume(ctx context.Context, v *Volume, spec drivers.ExportSpec) error {
+	opened, err := t.openDevice(ctx, v, spec)
 	if err != nil {
 		return err
 	}
 	suspended := v.settings.Load()
-	e.mu.Lock()
+	t.mu.Lock()
 	v.device, v.verifier = opened, newVerifier(spec)
-	e.mu.Unlock()
+	t.mu.Unlock()
 	if err := v.applySpec(ctx, spec); err != nil {
 		opened.close()
 		v.settings.Store(suspended)
@@ -83,7 +83,7 @@ func (e *Exporter) resume(ctx context.Context, v *volume, spec drivers.ExportSpe
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for c := range v.paused {
-		c.budget.Release(maxPayload)
+		c.Budget.Release(MaxPayload)
 	}
 	v.paused = nil
 	return nil

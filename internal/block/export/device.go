@@ -1,4 +1,4 @@
-package nbd
+package export
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
 
-// device is the stack of layers that backs a volume. All connections share it, so each sees the
+// device is the stack of layers that backs a volume. All sessions share it, so each sees the
 // others' writes immediately, and a flush covers the writes acknowledged on all of them.
 type device struct {
 	hostio.Executor
@@ -21,28 +21,28 @@ type device struct {
 }
 
 // ServesPrimary implements drivers.PrimaryServer.
-func (*Exporter) ServesPrimary() bool { return true }
+func (*Table) ServesPrimary() bool { return true }
 
 // openDevice returns when ctx is done, even if the disk hangs.
-func (e *Exporter) openDevice(ctx context.Context, v *volume, spec drivers.ExportSpec) (*device, error) {
+func (t *Table) openDevice(ctx context.Context, v *Volume, spec drivers.ExportSpec) (*device, error) {
 	layers, err := runCancelable(ctx, func() (*blockvolume.Volume, error) { return v.openLayers(ctx, spec) }, func(late *blockvolume.Volume) { _ = late.Close() })
 	if err != nil {
 		return nil, err
 	}
 	d := &device{layers: layers, Executor: hostio.Executor{
 		Device:   layers.Device,
-		MayServe: func() bool { return e.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil },
-		Threads:  []*semaphore.Weighted{semaphore.NewWeighted(volumeThreads), e.threads},
+		MayServe: func() bool { return t.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil },
+		Threads:  []*semaphore.Weighted{semaphore.NewWeighted(VolumeThreads), t.threads},
 	}}
 	if spec.Primary != nil {
 		// Requests wait while a primary has too few replicas, so they must not hold the node's
 		// threads. All primaries share another limit, which one volume's reads must not use up.
-		d.Threads, d.Readers = nil, semaphore.NewWeighted(volumeThreads)
+		d.Threads, d.Readers = nil, semaphore.NewWeighted(VolumeThreads)
 	}
 	return d, nil
 }
 
-func (v *volume) openLayers(ctx context.Context, spec drivers.ExportSpec) (*blockvolume.Volume, error) {
+func (v *Volume) openLayers(ctx context.Context, spec drivers.ExportSpec) (*blockvolume.Volume, error) {
 	layers, err := blockvolume.Open(ctx, spec)
 	if err != nil {
 		return nil, err
@@ -54,8 +54,8 @@ func (v *volume) openLayers(ctx context.Context, spec drivers.ExportSpec) (*bloc
 	return layers, nil
 }
 
-// close closes the device without syncing. Flushed writes are already durable, and NBD guarantees
-// nothing for the others.
+// close closes the device without syncing. Flushed writes are already durable, and no protocol guarantees
+// anything for the others.
 func (d *device) close() { _ = d.layers.Close() }
 
 // exportedSize returns the size in bytes at which the device is exported. If a writable volume has
@@ -66,12 +66,12 @@ func (d *device) exportedSize(spec drivers.ExportSpec, previous int64) (int64, e
 		return 0, err
 	}
 	switch {
-	case size < spec.Size && (!isReadOnly(spec) || spec.HasExactSize):
+	case size < spec.Size && (!IsReadOnly(spec) || spec.HasExactSize):
 		return 0, fmt.Errorf("%s has %d bytes, but the volume needs %d: %w", spec.Root, size, spec.Size, cairn.ErrPrecondition)
 	case spec.Size > 0:
 		size = min(size, spec.Size) // A snapshot may predate a resize of the volume.
 	}
-	if size > previous && !isReadOnly(spec) {
+	if size > previous && !IsReadOnly(spec) {
 		return size, d.layers.SyncSize()
 	}
 	return size, nil
