@@ -61,20 +61,28 @@ func (o *op) runLVM(name string, args ...string) error {
 // leave devices suspended and their users hanging. The next LVM command waits for it, because LVM
 // locks its metadata.
 func (o *op) runLVMWithoutRepair(name string, args ...string) error {
+	_, err := o.runLVMForWarnings(name, args...)
+	return err
+}
+
+// runLVMForWarnings is like runLVMWithoutRepair, but returns the stderr of a command that succeeds.
+func (o *op) runLVMForWarnings(name string, args ...string) (warnings []byte, err error) {
 	if err := o.checkChangeIsSafe(name, args); err != nil {
-		return err
+		return nil, err
 	}
 	deviceArgs, err := o.disks.devicesArgsForVolumeGroup(o)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	// LVM would copy the volume group's metadata to /etc/lvm/archive for every sync point.
 	args = addSetting(args, "backup/archive=0")
 	c := tool.Cmd{Name: name, Args: slices.Concat(deviceArgs, o.addLockSetting(args)), Steady: true}
-	return o.runModifyingStep(c.String(), func() error {
-		_, err := o.runTool(c)
-		return err
+	err = o.runModifyingStep(c.String(), func() error {
+		result, err := o.runner.Run(o.ctx, c)
+		warnings = result.Stderr
+		return messages.Diagnose(err)
 	})
+	return warnings, err
 }
 
 func (o *op) addLockSetting(args []string) []string {
@@ -123,6 +131,9 @@ var (
 	errThinIDsExhausted = fmt.Errorf("LVM has no device IDs left in this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
 )
 
+// writeFailure captures the disk that has failed a write of LVM's metadata.
+var writeFailure = regexp.MustCompile(`Error writing device (\S+) at \d+`)
+
 // messages maps known messages of LVM 2.03 in the C locale to errors, the most specific first. Any
 // other message remains a plain error and never counts as "not found" or as success.
 var messages = tool.Messages{
@@ -138,7 +149,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`already exists in volume group`), cairn.ErrExists},
 	{regexp.MustCompile(`Names (starting|including) "[^"]*" are reserved|invalid characters|name "[^"]*" is too long|is invalid`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)free space in (thin )?pool \S+ reached threshold|insufficient (suitable )?(free|allocatable) (space|extents)|No space left on device`), cairn.ErrNoSpace},
-	{regexp.MustCompile(`Error writing device \S+ at \d+`), errWriteFailed},
+	{writeFailure, errWriteFailed},
 	{regexp.MustCompile(`Cannot find free device_id`), errThinIDsExhausted},
 	{regexp.MustCompile(`Failed to find logical volume|Logical volume \S+ not found in volume group|Existing logical volume "[^"]*" not found|Snapshot origin LV \S+ not found`), errVolumeNotFound},
 }

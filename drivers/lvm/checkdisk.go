@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
@@ -56,10 +58,38 @@ func (o *op) activateThinPool() error {
 // rewritePoolTag returns an error only if a disk has failed the write, or the group is locked. LVM
 // rejects changes for many other reasons, which must cause no failover.
 func (o *op) rewritePoolTag(command, owner string) error {
-	err := o.runLVMWithoutRepair(command, "--addtag", tagPrefix+"pool="+string(o.poolID), owner)
+	warnings, err := o.runLVMForWarnings(command, "--addtag", tagPrefix+"pool="+string(o.poolID), owner)
+	if err == nil {
+		err = o.checkFailedWrites(warnings)
+	}
 	if err == nil || errors.Is(err, errWriteFailed) || errors.Is(err, errLocked) || o.ctx.Err() != nil {
 		return err
 	}
 	o.log.Warn("lvm: cannot check that the disks accept writes", "pool", o.poolID, "error", err)
 	return nil
+}
+
+// checkFailedWrites reads the warnings of a change, which succeeds while any disk of the group takes
+// the metadata. A thin pool has not failed if it does not need the other disks, as on RAID.
+func (o *op) checkFailedWrites(warnings []byte) error {
+	var disks []string
+	for _, match := range writeFailure.FindAllSubmatch(warnings, -1) {
+		disks = append(disks, string(match[1]))
+	}
+	if len(disks) == 0 {
+		return nil
+	}
+	slices.Sort(disks)
+	names := strings.Join(slices.Compact(disks), ", ")
+	if !o.isThick() {
+		all, err := o.listComponents(disks)
+		if err != nil {
+			return fmt.Errorf("%s: %w; %v", names, errWriteFailed, err)
+		}
+		if all.hasAllData(o.thin+"_tdata") && all.hasAllData(o.thin+"_tmeta") {
+			o.log.Warn("lvm: a disk of the volume group fails writes; the thin pool works without it", "pool", o.poolID, "disks", names)
+			return nil
+		}
+	}
+	return fmt.Errorf("%s: %w", names, errWriteFailed)
 }

@@ -31,13 +31,9 @@ func (o *op) checkUsableWithout(count int64) error {
 	if o.isThick() {
 		return failure
 	}
-	rows, _, err := queryLVMReportOnce(o, "lvs", "lv_name,lv_layout,lv_attr", o.group, func(component) int64 { return 0 }, "-a")
+	all, err := o.listComponents(nil)
 	if err != nil {
 		return fmt.Errorf("%v; %w", err, failure)
-	}
-	all := make(components)
-	for _, row := range rows {
-		all[strings.Trim(row.Name, "[]")] = row
 	}
 	data := o.thin + "_tdata"
 	switch {
@@ -66,6 +62,9 @@ type component struct {
 	Name       string `json:"lv_name"`
 	Layout     string `json:"lv_layout"`
 	Attributes string `json:"lv_attr"` // see NOTES in lvs(8)
+	Devices    string `json:"devices"` // disks or other components, such as "/dev/sdb(0),/dev/sdc(0)"
+
+	usesFailedDisk bool
 }
 
 func (c component) hasAttribute(index int, letter byte) bool {
@@ -74,10 +73,43 @@ func (c component) hasAttribute(index int, letter byte) bool {
 
 func (c component) isActive() bool    { return c.hasAttribute(4, 'a') }
 func (c component) isOutOfSync() bool { return c.isActive() && c.hasAttribute(0, 'I') }
-func (c component) hasAllDisks() bool { return c.Name != "" && !c.hasAttribute(8, 'p') }
+func (c component) hasAllDisks() bool {
+	return c.Name != "" && !c.hasAttribute(8, 'p') && !c.usesFailedDisk
+}
 
 // components holds the rows by name, without the brackets of hidden volumes.
 type components map[string]component
+
+// listComponents lists the volume group, and treats the failed disks like missing ones.
+func (o *op) listComponents(failedDisks []string) (components, error) {
+	columns := "lv_name,lv_layout,lv_attr"
+	if len(failedDisks) > 0 {
+		columns += ",devices"
+	}
+	rows, _, err := queryLVMReportOnce(o, "lvs", columns, o.group, func(component) int64 { return 0 }, "-a")
+	all := make(components)
+	for _, row := range rows { // With the column devices, each segment has a row.
+		name := strings.Trim(row.Name, "[]")
+		row.Devices += "," + all[name].Devices
+		all[name] = row
+	}
+	for name, c := range all {
+		c.usesFailedDisk = all.usesAny(name, failedDisks)
+		all[name] = c
+	}
+	return all, err
+}
+
+// usesAny reports whether a component is on one of the disks, also through other components.
+func (all components) usesAny(name string, disks []string) bool {
+	for device := range strings.SplitSeq(all[name].Devices, ",") {
+		device, _, _ = strings.Cut(device, "(")
+		if device != "" && (slices.Contains(disks, device) || all.usesAny(strings.Trim(device, "[]"), disks)) {
+			return true
+		}
+	}
+	return false
+}
 
 // hasAllData reports whether a volume is certain to be complete. LVM itself calls every volume on a
 // missing disk partial, whatever its redundancy.

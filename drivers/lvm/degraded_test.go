@@ -24,10 +24,10 @@ func TestHasAllData(t *testing.T) {
 		"two disks of RAID 6":   {"raid,raid6,raid6_zr", []string{good, good, good, missing, missing}, true},
 		"one mirror of RAID 10": {"raid,raid10", []string{good, good, missing, missing}, false},
 	} {
-		all := components{"v": {"v", tt.layout, "Rwi-aor-p-"}}
+		all := components{"v": {Name: "v", Layout: tt.layout, Attributes: "Rwi-aor-p-"}}
 		for i, attributes := range tt.images {
-			all[fmt.Sprint("v_rimage_", i)] = component{"image", "linear", attributes}
-			all[fmt.Sprint("v_rmeta_", i)] = component{"metadata", "linear", "e" + attributes[1:]}
+			all[fmt.Sprint("v_rimage_", i)] = component{Name: "image", Attributes: attributes}
+			all[fmt.Sprint("v_rmeta_", i)] = component{Name: "metadata", Attributes: "e" + attributes[1:]}
 		}
 		if got := all.hasAllData("v"); got != tt.want || all.hasAllData("unlisted") {
 			t.Errorf("%s: got %t", name, got)

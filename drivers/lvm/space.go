@@ -88,6 +88,9 @@ func (o *op) poolWarningsAndHints(pool thinPool) []string {
 	} else if pool.Health != "" {
 		notes = append(notes, formatWarning("thin pool %s is not healthy: %s", path, pool.Health))
 	}
+	if pool.Missing == 0 {
+		notes = append(notes, o.raidWarnings()...)
+	}
 	if pool.WhenFull == "queue" {
 		notes = append(notes, fmt.Sprintf("when thin pool %s is full, writes to its volumes hang for a minute before they fail; to let them fail at once, run: lvchange --errorwhenfull y %s", path, path))
 	}
