@@ -24,6 +24,8 @@ var (
 	errNotRemounted = fmt.Errorf("property is set, but the existing mount was not updated: %w", cairn.ErrInUse)
 	// errStreamRejected is EINVAL from a resumable receive, for which zfs blames the kernel's version.
 	errStreamRejected = errors.New("ZFS has rejected the stream")
+	// errStreamOverQuota means that a stream exceeds a quota or the refquota.
+	errStreamOverQuota = fmt.Errorf("%w", cairn.ErrNoSpace)
 	// errRenamed means that one of a replica's datasets was renamed while the replica was being
 	// read.
 	errRenamed = errors.New("changed while it was being read")
@@ -47,7 +49,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`contains partially-complete state from "zfs receive -s"`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`has been modified\s+since most recent snapshot`), cairn.ErrPrecondition},
 	{regexp.MustCompile(`most recent snapshot of .+ does not\s+match incremental source`), cairn.ErrPrecondition},
-	{regexp.MustCompile(`space quota exceeded`), cairn.ErrNoSpace},
+	{regexp.MustCompile(`space quota exceeded`), errStreamOverQuota},
 	{regexp.MustCompile(`cannot resume send: .*(no longer exists|no longer the same snapshot)`), cairn.ErrNotFound},
 	{regexp.MustCompile(`cannot resume send: .*(resume token is corrupt|unsupported)`), cairn.ErrInvalid},
 	{regexp.MustCompile(`destination '[^']*' exists\s+must specify -F`), cairn.ErrExists},

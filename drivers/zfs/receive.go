@@ -117,7 +117,7 @@ func (o *op) receiveZFSStream(f observation, spec drivers.ReceiveSpec, w createO
 	}
 	_, err := o.runner.Stream(o.ctx, tool.Cmd{Name: "zfs", Args: []string{"receive", "-s", "-u", into + "@" + string(spec.Snapshot)}}, r, nil)
 	if err != nil {
-		return observation{}, o.abortOvertakenReceive(f, messages.Diagnose(err))
+		return observation{}, o.raiseRefquotaForStream(f, o.abortOvertakenReceive(f, messages.Diagnose(err)))
 	}
 	if f.state != stateReady {
 		return o.observeStagingDataset()
@@ -200,6 +200,9 @@ func (o *op) completeReceive(f observation, spec drivers.ReceiveSpec, w createOp
 		if err := o.moveDatasetOutOfStaging(f, spec, w); err != nil {
 			return err
 		}
+	}
+	if err := o.lowerRefquota(f); err != nil {
+		return err
 	}
 	target := o.replicaDataset(spec.ID)
 	if f.state != stateReady {

@@ -218,10 +218,8 @@ func (o *op) checkCloneable(f observation, snapshot row, format cairn.Format, si
 	switch {
 	case f.isVolume() != isVolume(format):
 		return fmt.Errorf("snapshot %s: has another format: %w", snapshot["name"], cairn.ErrPrecondition)
-	case !f.isVolume() && isOvershoot(size, snapshot.intValue("referenced")):
-		return nil
 	case !f.isVolume():
-		return checkDataFits(snapshot, size)
+		return checkCloneFits(f, snapshot, size)
 	}
 	if err := o.mountReplica(f); err != nil {
 		return err
