@@ -45,16 +45,28 @@ func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 	return cairn.CauseNeedsConversion.Wrap(reject("moves and replicas need them too, so first change its type to "+cairn.LocalShareType+" or "+cairn.MirroredShareType), s.Ref(), s.Project)
 }
 
-// failUnsupportedSnapshot deletes a new snapshot that the active replica's driver does not support,
-// and reports whether it did.
-func (r *report) failUnsupportedSnapshot(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
+// fullPoolSnapshotsVersion is the command version from which a requested snapshot does not wait for
+// space.
+const fullPoolSnapshotsVersion = 11
+
+// failImpossibleSnapshot deletes a new snapshot that the active replica's driver does not support,
+// or that its pool has no space for, and reports whether it did.
+func (r *report) failImpossibleSnapshot(snap *cairn.Snapshot, i *cairn.SnapshotInstance) bool {
 	if !r.hasVersion(unsupportedVersion) || !OperationOf(cairn.TaskSnapshot).IsPermanent(i.Fault.Code) || i.Have == cairn.Present ||
-		snap.Status != cairn.StatusCreating || r.share.Active != r.replica.ID {
+		snap.Status != cairn.StatusCreating || r.share.Active != r.replica.ID || i.Fault.Code == cairn.FaultNoSpace && r.waitsForSpace(snap) {
 		return false
 	}
 	r.rejectSnapshot(snap, i.Fault)
 	r.stageDesiredStateChange(nil)
 	return true
+}
+
+// waitsForSpace reports whether a new snapshot is retried on a full pool. Without a task, as in a
+// schedule, only its fault shows the failure. An adoption must never end in a deletion.
+func (tx *Tx) waitsForSpace(snap *cairn.Snapshot) bool {
+	restore := tx.restoreAwaitingSnapshot(snap.Share)
+	isRequested := tx.runningSnapshotTask(snap) != nil || restore != nil && restore.Snapshot == snap.ID
+	return !tx.hasVersion(fullPoolSnapshotsVersion) || !isRequested || snap.Scheduled || tx.SnapshotOrigin(snap.ID) != ""
 }
 
 // failSnapshotsThatBlockMirrors deletes the new snapshots that a mirror cannot take, if hosts wait

@@ -46,7 +46,7 @@ func (r *report) applySnapshotReport(have *SnapshotHave) error {
 	if isMissing(&row) && !isMissing(old) && snap.Status == cairn.StatusAvailable {
 		r.requestReportsOnLostSnapshot(snap)
 	}
-	if r.failUnsupportedSnapshot(snap, &row) {
+	if r.failImpossibleSnapshot(snap, &row) {
 		return nil
 	}
 	if snap.Status == cairn.StatusCreating && have.Have == cairn.Present && have.Cut > snap.CreatedAt && snap.GroupSnapshot == "" {

@@ -22,7 +22,7 @@ func snapshotOperation() *Operation {
 		lock:      noLock(),
 		progress:  (*View).snapshotProgress,
 		waitsFor:  (*View).waitsForSnapshotInstances,
-		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultUnsupport}, "fails, as it does if too few mirrors can take it"},
+		permanent: permanentFaults{[]cairn.FaultCode{cairn.FaultNoSpace, cairn.FaultUnsupport}, "fails, as it does if too few mirrors can take it; an adoption waits for space"},
 		abort:     (*Tx).endTask,
 		cancel:    cancelByRequest("yes; the snapshot is deleted, unless it was being adopted", (*View).undoSnapshot),
 		failover:  failoverReaction{text: "fails unless the new active replica has it"},
@@ -439,10 +439,14 @@ func (tx *Tx) failSnapshotTask(snap *cairn.Snapshot, code cairn.FaultCode, messa
 	if task := tx.restoreAwaitingSnapshot(snap.Share); task != nil && task.Snapshot == snap.ID {
 		tx.failSafetySnapshot(task, code, message)
 	}
-	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
-	if task := firstRow(scanIndex(tx.running, runningByOwner, key)); task != nil {
+	if task := tx.runningSnapshotTask(snap); task != nil {
 		tx.endTask(task, cairn.TaskFailed, cairn.Fault{Code: code, Message: message, At: tx.meta.At})
 	}
+}
+
+func (tx *Tx) runningSnapshotTask(snap *cairn.Snapshot) *cairn.Task {
+	key := runningTaskKey(&cairn.Task{Kind: cairn.TaskSnapshot, Share: snap.Share, Subject: string(snap.ID)})
+	return firstRow(scanIndex(tx.running, runningByOwner, key))
 }
 
 func (*CreateSnapshot) task(tx *Tx, id string) taskSpec {

@@ -11,12 +11,10 @@ import (
 
 	"github.com/cairn-storage/cairn/chaos/dav"
 	"github.com/cairn-storage/cairn/chaos/local"
-	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 // TestFullPoolFailsUploadsWithoutDataLoss fills a pool's disk. An upload fails and preserves the
-// old file. A snapshot reports why it is blocked and completes once space is free. No data is
-// leaked.
+// old file. A snapshot fails, and the next one succeeds once space is free. No data is leaked.
 func TestFullPoolFailsUploadsWithoutDataLoss(t *testing.T) {
 	t.Parallel()
 	withMountNamespace(t, func(t *testing.T) {
@@ -40,19 +38,12 @@ func TestFullPoolFailsUploadsWithoutDataLoss(t *testing.T) {
 		if got := c.getFile(docs, "file"); !bytes.Equal(got, content) {
 			t.Errorf("a failed upload changed the old file: it has %d bytes, want the original %d", len(got), len(content))
 		}
-		c.runCLI("snapshot", "create", "docs", "s", "--timeout", "5s").expectFailure(t, exitTimeout, "space")
-		var why cairnv1.WhyResponse
-		c.mustRun(&why, "why", "snapshot/docs/s")
-		t.Logf("cairn why: %s", why.GetSummary())
+		c.runCLI("snapshot", "create", "docs", "s").expectFailure(t, exitPrecondition, "space")
 
 		c.mustSucceed(os.Remove(ballast))
-		c.waitUntil(90*time.Second, "the snapshot to complete after space was freed", func(ctx context.Context) (bool, error) {
-			var snap cairnv1.Snapshot
-			c.mustRun(&snap, "snapshot", "show", "docs", "s")
-			return snap.GetStatus() == "available" && snap.GetFault() == nil, nil
-		})
+		c.mustRun(nil, "snapshot", "create", "docs", "later")
 		c.putFile(docs, "file", next)
-		c.mustRun(nil, "snapshot", "delete", "docs", "s")
+		c.mustRun(nil, "snapshot", "delete", "docs", "later")
 		c.mustRun(nil, "share", "delete", "docs", "--yes")
 		c.mustSucceed(c.AwaitEmptyPools(t.Context()))
 	})
