@@ -52,6 +52,10 @@ type MirrorSet struct {
 	NextReplicas int64  `json:",omitempty" since:"11"`
 	// Encryption is set once a retype has requested to encrypt the volume.
 	Encryption EncryptionState `json:",omitzero" since:"11"`
+	// Registrations has the volume's SCSI persistent reservations. RegistrationsVersion counts their
+	// changes.
+	Registrations        []Registration `json:",omitempty" since:"11"`
+	RegistrationsVersion uint64         `json:",omitempty" since:"11"`
 }
 
 // CacheLosses returns the loss counter of the primary, which includes the harmless ones.

@@ -241,6 +241,8 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.ChangeMirrors:
 		subject = c.Node
+	case *fsm.SetRegistrations:
+		subject = c.Node
 	case *fsm.AdvanceEncryption:
 		subject = c.Node
 	case *fsm.StartScrub:

@@ -201,6 +201,8 @@ const (
 
 	OpAdvanceEncryption Op = 37
 
+	OpSetRegistrations Op = 173
+
 	OpAdvanceConversion  Op = 175
 	OpReuniteShareServer Op = 177
 
@@ -424,6 +426,8 @@ var ops = map[Op]func() Command{
 	OpChangeMirrors: func() Command { return new(ChangeMirrors) },
 
 	OpAdvanceEncryption: func() Command { return new(AdvanceEncryption) },
+
+	OpSetRegistrations: func() Command { return new(SetRegistrations) },
 
 	OpReportComparison:   func() Command { return new(ReportComparison) },
 	OpFinishVerification: func() Command { return new(FinishVerification) },

@@ -42,6 +42,8 @@ func Version(c Command) uint32 {
 		introduced = MirrorsVersion
 	case OpStartScrub, OpReportScrub:
 		introduced = MirrorsVersion
+	case OpSetRegistrations:
+		introduced = RegistrationsVersion
 	case OpReportChecksums:
 		introduced = ChecksumsVersion
 	case OpAdvanceConversion, OpReuniteShareServer:

@@ -132,6 +132,7 @@ func (tx *Tx) endMirroring(share *cairn.Share, t *cairn.ShareType) error {
 	set := *old
 	set.Members, set.Eligible, set.MinCopies, set.TargetCopies = []cairn.ReplicaID{share.Active}, nil, 1, 0
 	set.IsEnded, set.IsClosing, set.Version, set.BlockedAt, set.Scrub = true, true, set.Version+1, 0, cairn.ScrubState{}
+	set.Registrations = nil
 	if tx.hasVersion(unsyncedFailoverVersion) {
 		set.EndedAt = tx.meta.At
 	}

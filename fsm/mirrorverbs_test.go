@@ -29,6 +29,7 @@ var mirrorVerbs = map[string]func(*story, *args) Command{
 		}
 		return c
 	},
+	"register": buildSetRegistrations,
 	"claim": func(s *story, a *args) Command {
 		r := s.m.View().Replica(cairn.ReplicaID(a.positionalArg(0)))
 		return &ClaimMirrors{Node: cairn.NodeID(a.takeValue("node", string(r.Node))), Replica: r.ID, Epoch: r.Epoch - uint64(a.takeInt("epochs-behind"))}
@@ -63,6 +64,9 @@ func renderMirrorSet(s *cairn.MirrorSet) string {
 	}
 	if e := s.Encryption; e.Stage != "" {
 		text += fmt.Sprintf(", encryption %s with base %s", e.Stage, e.Base)
+	}
+	if s.RegistrationsVersion > 0 {
+		text += fmt.Sprintf(", registrations %v in version %d", s.Registrations, s.RegistrationsVersion)
 	}
 	if s.NeedsRescan {
 		text += ", needs a rescan"

@@ -295,6 +295,9 @@ func (c *DenyAccess) apply(tx *Tx) (string, error) {
 	if rule.Kind == cairn.AccessGroup {
 		tx.deriveMemberRules(to)
 	}
+	if isWritingHost(rule) {
+		tx.clearUnusedRegistrations(rule.Share)
+	}
 	tx.updateAllDesiredStates(to.share.ID, nil)
 	return string(c.Rule), nil
 }

@@ -152,6 +152,7 @@ func (c *AcceptShare) apply(tx *Tx) (string, error) {
 		}
 		tx.updateAllDesiredStates(row.ID, nil)
 	}
+	tx.clearUnusedRegistrations(row.ID)
 	if tx.hasVersion(tenancyVersion) {
 		tx.transferRules(&row, c.Secrets)
 		tx.emitScheduleEvent(row.Project, row.Ref(), old.Schedule, row.Schedule)

@@ -45,6 +45,8 @@ const (
 
 	fileServersVersion = 11 // a project can have a share server on the nodes' own network
 
+	RegistrationsVersion = 11 // synchronous volumes store their SCSI persistent reservations
+
 	ConnectionsVersion = 10 // nodes exchange the connections of their clients
 
 	UnnamedTokenVersion = 9 // a join token may leave the node's name to the joining machine
