@@ -35,6 +35,8 @@ type TargetConfig struct {
 	Epoch uint64
 	// IsMirrored is set if Root is a Device, and CanZero if that can zero a range.
 	IsMirrored, CanZero bool
+	// Registrations has the stored SCSI persistent reservations, for a Restorer.
+	Registrations []cairn.Registration
 }
 
 // Server is an iSCSI target implementation, such as LIO or tgtd. Calls for one volume are
@@ -70,6 +72,8 @@ type Config struct {
 	Logger  *slog.Logger
 	// ConnectDevice creates the device for a spec with a Primary. Nil rejects such specs.
 	ConnectDevice func(context.Context, drivers.ExportSpec) (Device, error)
+	// Registrations, if not nil, preserves the reservations of synchronous volumes.
+	Registrations RegistrationStore
 }
 
 // Exporter implements drivers.Exporter on top of a Server. It checks the node's right to serve
@@ -94,6 +98,8 @@ type export struct {
 	device Device // nil unless a synchronous volume has targets
 	// isDisconnected is set while hosts are locked out because their requests had to be failed.
 	isDisconnected atomic.Bool
+
+	recorder *recorder // nil unless the reservations of a writable target are stored
 }
 
 var (
@@ -179,6 +185,9 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		if err := e.evictOtherReplicas(ctx, spec); err != nil {
 			return err
 		}
+		if err := x.removeIncompleteTargets(ctx, e.config.Server); err != nil {
+			return err
+		}
 		if err := x.switchSource(ctx, e.config.Server, spec); err != nil {
 			return err
 		}
@@ -207,9 +216,13 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 			return err
 		}
 		if spec.Primary != nil {
+			if err := e.prepareReservations(ctx, x, spec, wanted); err != nil {
+				return err
+			}
 			if err := e.routeThroughDevice(ctx, x, spec, wanted); err != nil {
 				return err
 			}
+			e.ensureRecorder(x, spec, wanted)
 		}
 		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {
 			return err
@@ -317,7 +330,7 @@ func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.E
 				}
 			}
 			cfg.Hosts = remaining
-			if err := server.Open(ctx, cfg); err != nil {
+			if err := x.openTarget(ctx, server, cfg); err != nil {
 				return err
 			}
 			x.targets[i] = cfg
@@ -331,7 +344,7 @@ func (x *export) removeTargets(ctx context.Context, server Server, match func(Ta
 		if !match(cfg) {
 			continue
 		}
-		if err := x.stopTarget(ctx, server, server.Shut, cfg.Name); err != nil {
+		if err := x.shutTarget(ctx, server, cfg); err != nil {
 			return err
 		}
 		x.targets = slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name })
@@ -342,7 +355,7 @@ func (x *export) removeTargets(ctx context.Context, server Server, match func(Ta
 func (x *export) openTargets(ctx context.Context, server Server, wanted []TargetConfig) error {
 	for _, cfg := range wanted {
 		x.targets = append(slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name }), cfg)
-		if err := server.Open(ctx, cfg); err != nil {
+		if err := x.openTarget(ctx, server, cfg); err != nil {
 			return err
 		}
 	}

@@ -128,7 +128,7 @@ func (x *export) stopTarget(ctx context.Context, server Server, stop func(contex
 			return err
 		case <-time.After(drainTimeout):
 		}
-		if !x.device.IsBusy() {
+		if !x.device.IsBusy() && !x.recorder.isBusy() {
 			continue
 		}
 		// The volume's other target shares the device. Continue after ctx is done, because the
@@ -136,6 +136,7 @@ func (x *export) stopTarget(ctx context.Context, server Server, stop func(contex
 		x.isDisconnected.Store(true)
 		if disconnectErr = disconnector.Disconnect(context.WithoutCancel(ctx), x.targets); disconnectErr == nil {
 			defer x.device.Interrupt()()
+			defer x.recorder.interrupt()()
 			return <-stopped
 		}
 	}

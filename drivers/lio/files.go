@@ -95,8 +95,10 @@ func (Configfs) Device(disk string) (bool, error) {
 
 // CreateReservationDir creates the directory in which the kernel records registrations for
 // persistent reservations, and returns its path. Without it, hosts get an error when they register.
-func CreateReservationDir() (string, error) {
-	root, err := defaultFiles.Read("dbroot")
+func CreateReservationDir() (string, error) { return createReservationDir(defaultFiles) }
+
+func createReservationDir(files Files) (string, error) {
+	root, err := files.Read("dbroot")
 	if err != nil {
 		return "", err
 	}

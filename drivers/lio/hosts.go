@@ -78,6 +78,9 @@ func (s *Server) revokeInitiatorIfDetached(ctx context.Context, cfg iscsi.Target
 	if slices.ContainsFunc(cfg.Hosts, func(h iscsi.Host) bool { return h.Initiator == initiator && h.CHAP.Password == password }) {
 		return nil
 	}
+	if password == noPassword && hasInitiator(cfg, initiator) {
+		return nil // Disconnect has locked the host out, and it must keep its registrations.
+	}
 	if password != noPassword {
 		if err := s.Pause(ctx, cfg.Name); err != nil {
 			return err

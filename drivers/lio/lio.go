@@ -45,6 +45,9 @@ type Server struct {
 	// retained holds the targets kept from an earlier process for their persistent reservations, by
 	// disk serial number.
 	retained map[string]retainedTarget
+	watcher  *openWatcher // nil until the first synchronous volume
+
+	leftovers sync.Map // from a disk's serial number to its leftover
 }
 
 var (
@@ -200,7 +203,10 @@ func portalGroupPath(target string) string { return "iscsi/" + target + "/tpgt_1
 
 // createTarget creates a target. The target accepts logins only when it is complete.
 func (s *Server) createTarget(ctx context.Context, cfg iscsi.TargetConfig) error {
-	err := s.ensureTarget(cfg)
+	cfg, err := s.restoreRegistrations(cfg)
+	if err == nil {
+		err = s.ensureTarget(cfg)
+	}
 	// Remove the incomplete target, which would block the next attempt.
 	if err != nil {
 		err = errors.Join(err, s.Shut(ctx, cfg.Name))
@@ -229,6 +235,9 @@ func (s *Server) ensureTarget(cfg iscsi.TargetConfig) error {
 		}
 	}
 	if enabled, err := s.readAttr(group + "/enable"); err != nil || enabled == "1" {
+		return err
+	}
+	if err := s.checkReservationIsActive(cfg); err != nil {
 		return err
 	}
 	if err := s.writeAttrs(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
@@ -283,6 +292,9 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 		setting{"alua/default_tg_pt_gp/alua_access_type", "1"})
 	if err == nil && cfg.SectorSize != 0 {
 		err = s.writeAttrs(dir+"/attrib", setting{"block_size", strconv.FormatInt(cfg.SectorSize, 10)})
+	}
+	if err == nil && cfg.IsMirrored {
+		err = s.writeAttrs(dir+"/attrib", setting{"force_pr_aptpl", "1"}) // DelayResponses needs it.
 	}
 	if err != nil {
 		return "", errors.Join(err, s.removeIfExists(dir))

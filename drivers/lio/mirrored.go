@@ -10,7 +10,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// mirroredAlias is the alias of a disk whose device works only while its process runs.
+// mirroredAlias starts the alias of a disk whose device works only while its process runs.
 const mirroredAlias = "mirrored"
 
 var _ iscsi.Disconnector = (*Server)(nil)
@@ -63,7 +63,7 @@ func (s *Server) removeMirroredTargets(ctx context.Context, names []string) erro
 		}
 		if alias, err := s.readAttr(disk + "/alias"); err != nil {
 			return err
-		} else if alias == mirroredAlias {
+		} else if strings.HasPrefix(alias, mirroredAlias) {
 			targets = append(targets, iscsi.TargetConfig{Target: iscsi.Target{Name: name}})
 		}
 	}
@@ -74,6 +74,9 @@ func (s *Server) removeMirroredTargets(ctx context.Context, names []string) erro
 		return err
 	}
 	for _, target := range targets {
+		if err := s.rememberLeftover(target.Name); err != nil {
+			s.config.Logger.Error("lio: SCSI reservations that changed while Cairn was not running are lost", "target", target.Name, "error", err)
+		}
 		if err := s.Shut(ctx, target.Name); err != nil {
 			return err
 		}

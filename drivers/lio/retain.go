@@ -28,7 +28,7 @@ type retainedTarget struct {
 // the disk is reused only if its alias still matches.
 func diskAlias(cfg iscsi.TargetConfig) string {
 	if cfg.IsMirrored {
-		return mirroredAlias
+		return fmt.Sprintf("%s,epoch=%d", mirroredAlias, cfg.Epoch)
 	}
 	return fmt.Sprintf("epoch=%d,file=%s", cfg.Epoch, cfg.FileID)
 }
@@ -128,6 +128,10 @@ func (s *Server) Close() error {
 	defer s.mu.Unlock()
 	for _, old := range s.retained {
 		old.expiry.Stop()
+	}
+	if watcher := s.watcher; watcher != nil {
+		s.watcher = nil
+		return watcher.events.Close()
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func canReturnUnnoticed(v *fsm.View, s *cairn.Share) bool {
 	case slices.ContainsFunc(hosts, func(h *cairn.AccessRule) bool { return h.Who == node.Name }):
 		return false // The host would lose its local reads.
 	case s.Protocol.Traits().Pins:
-		// A promotion ends the SCSI reservations with which one host may have fenced another.
+		// tgt loses the SCSI reservations with which one host may have fenced another.
 		return len(hosts) == 0 || len(hosts) == 1 && CanClientsFollow(v, s)
 	}
 	// Only Cairn's own NBD client is known to reconnect. QEMU may pause its guest, and nbd-client fails.

@@ -202,6 +202,8 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	exporter := iscsi.NewExporter(iscsi.Config{
 		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: n.localDevices.track(devices.Connect),
 		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
+
+		Registrations: registrationStore{n.member},
 	})
 	gate, err := n.newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,

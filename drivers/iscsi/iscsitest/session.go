@@ -187,23 +187,3 @@ func (s *Session) Capacity() (Capacity, error) {
 	sector := int64(binary.BigEndian.Uint32(in[8:]))
 	return Capacity{Size: int64(binary.BigEndian.Uint64(in)+1) * sector, SectorSize: sector, CanDiscard: in[14]&0x80 != 0}, nil
 }
-
-// Service actions of PERSISTENT RESERVE OUT.
-const (
-	reserve           = 1
-	registerIgnoreKey = 6
-)
-
-// persistentReserveOut sends PERSISTENT RESERVE OUT for the type "write exclusive, registrants
-// only".
-func (s *Session) persistentReserveOut(action byte, key, newKey uint64) error {
-	const registrantsOnly = 5
-	parameters := make([]byte, 24)
-	binary.BigEndian.PutUint64(parameters, key)
-	binary.BigEndian.PutUint64(parameters[8:], newKey)
-	status, _, err := s.executeSCSI([]byte{0: 0x5f, 1: action, 2: registrantsOnly, 8: 24}, parameters, 0)
-	if err == nil && status != StatusGood {
-		err = fmt.Errorf("persistent reserve out, action %d: status %#x", action, status)
-	}
-	return err
-}

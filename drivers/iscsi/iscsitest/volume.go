@@ -56,8 +56,8 @@ func CheckReservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec,
 		return func() { spec.Rules = rules; mustExport(t, e, spec) }
 	}
 	session := mustConnect(t, at, holder)
-	must(t, session.persistentReserveOut(registerIgnoreKey, 0, key))
-	must(t, session.persistentReserveOut(reserve, key, 0))
+	must(t, session.PersistentReserveOut(RegisterIgnoreKey, RegistrantsOnly, 0, key))
+	must(t, session.PersistentReserveOut(Reserve, RegistrantsOnly, key, 0))
 	for _, step := range []struct {
 		name   string
 		change func()
@@ -98,7 +98,7 @@ func CheckReservations(t *testing.T, e *iscsi.Exporter, spec drivers.ExportSpec,
 		}
 		session = mustConnect(t, at, holder)
 		if restart == nil {
-			must(t, session.persistentReserveOut(registerIgnoreKey, 0, key))
+			must(t, session.PersistentReserveOut(RegisterIgnoreKey, RegistrantsOnly, 0, key))
 		}
 		checkWriteStatus(t, step.name+": holder", session, StatusGood)
 	}

@@ -32,6 +32,8 @@ type labNode struct {
 	primary  *testPrimary
 	device   *device // the newest one
 	at       cairn.ExportLocation
+	server   iscsi.Server
+	store    iscsi.RegistrationStore
 }
 
 func (n *labNode) must(err error) {
@@ -59,6 +61,7 @@ func (n *labNode) start(target string) {
 		config.Server, err = tgt.New(tgt.Config{StateDir: n.TempDir(), Listen: listen, Logger: logger})
 	}
 	n.must(err)
+	n.server, config.Registrations = config.Server, n.store
 	n.exporter = iscsi.NewExporter(config)
 }
 
