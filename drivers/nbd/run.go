@@ -8,6 +8,7 @@ import (
 	nbdclient "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
 	"github.com/cairn-storage/cairn/internal/block/export"
+	"github.com/cairn-storage/cairn/internal/block/hostio"
 )
 
 const (
@@ -36,7 +37,7 @@ func (c *connection) executeRequest(q request, payload *export.Buffer) {
 }
 
 func (q request) forVolume() nbdclient.Request {
-	return nbdclient.Request{Flags: q.flags, Command: uint16(q.command), Offset: q.offset, Length: q.length}
+	return nbdclient.Request{Flags: q.flags | hostio.FlagAdmitted, Command: uint16(q.command), Offset: q.offset, Length: q.length}
 }
 
 // abortIfInterrupted closes the connection if this node can no longer serve the volume, so that the
@@ -50,7 +51,7 @@ func (c *connection) abortIfInterrupted(err error) error {
 }
 
 func (c *connection) readDevice(p []byte, offset int64) error {
-	return c.abortIfInterrupted(c.volume.Read(c.ctx, nbdclient.Request{Command: nbdclient.Read, Offset: uint64(offset), Length: uint32(len(p))}, p))
+	return c.abortIfInterrupted(c.volume.Read(c.ctx, nbdclient.Request{Flags: hostio.FlagAdmitted, Command: nbdclient.Read, Offset: uint64(offset), Length: uint32(len(p))}, p))
 }
 
 // executeWrite runs a write, trim, write-zeroes or flush request. It waits while the volume is

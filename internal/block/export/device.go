@@ -31,6 +31,7 @@ func (t *Table) openDevice(ctx context.Context, v *Volume, spec drivers.ExportSp
 	}
 	d := &device{layers: layers, Executor: hostio.Executor{
 		Device:   layers.Device,
+		Limiter:  v.limiter,
 		MayServe: func() bool { return t.config.Guard.Check(spec.ID.Replica, spec.Epoch) == nil },
 		Threads:  []*semaphore.Weighted{semaphore.NewWeighted(VolumeThreads), t.threads},
 	}}

@@ -20,6 +20,12 @@ const (
 	slowWriteCooldown  = 100 * time.Millisecond
 )
 
+// Admit is like that of hostio.Executor. Read and Change call it.
+func (v *Volume) Admit(ctx context.Context, q *client.Request) error { return v.device.Admit(ctx, q) }
+
+// TryAdmit is like that of hostio.Executor.
+func (v *Volume) TryAdmit(q client.Request) bool { return v.device.TryAdmit(q) }
+
 // Read runs a valid request that changes nothing. The errors are those of hostio.Executor.
 func (v *Volume) Read(ctx context.Context, q client.Request, data []byte) error {
 	return v.device.Execute(ctx, q, data)
@@ -28,6 +34,9 @@ func (v *Volume) Read(ctx context.Context, q client.Request, data []byte) error 
 // Change runs a valid write, trim, write-zeroes or flush request. It waits while the volume is
 // quiesced.
 func (v *Volume) Change(ctx context.Context, q client.Request, data []byte) error {
+	if err := v.Admit(ctx, &q); err != nil { // A snapshot would wait for a writer that is throttled.
+		return err
+	}
 	if err := v.writers.Acquire(ctx, 1); err != nil {
 		return err
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/block/ratelimit"
 	"github.com/cairn-storage/cairn/internal/iostat"
 )
 
@@ -45,7 +46,7 @@ type Volume struct {
 	settings atomic.Pointer[Settings]
 	// writers is a semaphore of which each in-flight write or flush holds one unit; see Quiesce.
 	writers  *semaphore.Weighted
-	limiter  rateLimiter
+	limiter  *ratelimit.Limiter
 	verifier string // see Access.Verifier
 
 	failureFile   failureFile
@@ -75,8 +76,8 @@ type Volume struct {
 func (t *Table) openVolume(ctx context.Context, spec drivers.ExportSpec) (*Volume, error) {
 	v := &Volume{
 		failureFile: t.failureFile(spec), guard: t.config.Guard, logger: t.config.Logger.With("volume", Name(spec)),
-		writers: semaphore.NewWeighted(allWriters),
-		Memory:  MemoryBudget{Limit: volumeMemory, parent: &t.Memory}, verifier: newVerifier(spec),
+		writers: semaphore.NewWeighted(allWriters), limiter: ratelimit.New(),
+		Memory: MemoryBudget{Limit: volumeMemory, parent: &t.Memory}, verifier: newVerifier(spec),
 		sessions: make(map[*Session]struct{}), openedAt: time.Now(),
 	}
 	v.settings.Store(&Settings{Spec: spec})
@@ -104,6 +105,7 @@ func newVerifier(spec drivers.ExportSpec) string {
 func (v *Volume) applySpec(ctx context.Context, spec drivers.ExportSpec) error {
 	next := &Settings{Spec: spec, Size: v.settings.Load().Size}
 	v.settings.Store(next)
+	v.limiter.SetRate(spec.Rate)
 	if err := v.CloseSessions(ctx, next.revokes); err != nil {
 		return err
 	}

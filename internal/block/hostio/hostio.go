@@ -13,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/ratelimit"
 )
 
 // Parts of NBD that package client does not use.
@@ -32,6 +33,8 @@ type Executor struct {
 	Threads []*semaphore.Weighted
 	// Readers, if not nil, limits the concurrent calls that read.
 	Readers *semaphore.Weighted
+	// Limiter, if not nil, limits the rate of the requests.
+	Limiter *ratelimit.Limiter
 }
 
 // discarder is a device whose trims need not leave zeros, because it has no replicas to agree with.
@@ -74,6 +77,9 @@ func (e *Executor) read(ctx context.Context, do func() error) error {
 
 // Execute runs a valid request. data is what it reads or writes.
 func (e *Executor) Execute(ctx context.Context, q client.Request, data []byte) error {
+	if err := e.Admit(ctx, &q); err != nil {
+		return err
+	}
 	r := drivers.Range{Start: int64(q.Offset), End: int64(q.Offset) + int64(q.Length)}
 	switch {
 	case q.Command == client.Flush:
@@ -137,7 +143,7 @@ func (e *Executor) Extents(ctx context.Context, r drivers.Range) (data []drivers
 // TryRead fills p if that needs no waiting, and reports whether it did.
 func (e *Executor) TryRead(p []byte, offset int64) bool {
 	cached, ok := e.Device.(block.CachedReader)
-	return ok && cached.TryRead(p, offset) && e.MayServe()
+	return ok && !e.Limiter.IsLimiting() && cached.TryRead(p, offset) && e.MayServe()
 }
 
 type starter interface {
@@ -147,6 +153,9 @@ type starter interface {
 // TryWrite starts a write unless it would have to wait first. pending is nil if the write has also
 // ended, with the result err. No snapshot may start during the call.
 func (e *Executor) TryWrite(ctx context.Context, p []byte, offset int64) (isStarted bool, pending drivers.PendingWrite, err error) {
+	if e.Limiter.IsLimiting() {
+		return false, nil, nil
+	}
 	if hook, ok := e.Device.(drivers.WriteHook); ok && !hook.IsPrepared(offset, int64(len(p))) || !e.MayServe() {
 		return false, nil, nil
 	}
