@@ -140,8 +140,7 @@ type ExportSpec struct {
 	Squash cairn.Squash `json:",omitzero"`
 	// SMB has the options of an SMB share. It is zero for snapshots.
 	SMB cairn.SMBOptions `json:",omitzero"`
-	// Rate limits the clients' I/O per second. It applies only to protocols that support rate
-	// limits (Traits.Paced).
+	// Rate limits the clients' I/O per second. It applies with Traits.Paced, or with a Primary.
 	Rate cairn.Rate `json:",omitzero"`
 	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
 	// protocols that are fenced by a packet filter (Traits.Gated).
@@ -160,12 +159,22 @@ type ExportSpec struct {
 	IsNew bool `json:"-"`
 	// RolledBackAt is Share.RolledBackAt. File handles are valid only while it stays the same.
 	RolledBackAt int64 `json:"-"`
-	// DefersSyncs is Share.DefersSyncs.
+	// DefersSyncs is Share.DefersSyncs, unless the share has a Rate.
 	DefersSyncs bool `json:"-"`
 	// IsMounted is set if Root is on a mounted volume, whose device an NFS server must be able to read.
 	IsMounted bool `json:"-"`
 	// RecoveryDir, if not empty, is a directory for NFS client records that moves with the data.
 	RecoveryDir string `json:"-"`
+	// Throttle enforces Rate below Root, if that is on a mounted volume.
+	Throttle Throttle `json:"-"`
+}
+
+// Throttle delays the requests of a device. A server must not take that for a hung disk.
+type Throttle interface {
+	// HasWaiters reports whether it delays a request now.
+	HasWaiters() bool
+	// Lift suspends the limit until end is called.
+	Lift() (end func())
 }
 
 // Primary passes a volume's changes to all of its replicas, including the local one. Its methods

@@ -16,10 +16,10 @@ func TestSnapshotOnFullPool(t *testing.T) {
 		script string
 		want   cairn.Status
 	}{
-		"a requested one fails":     {"create-snapshot s-x two" + full, cairn.StatusDeleting},
-		"so does that of a primary": {"create-snapshot s-db two; report r-db present p-two:absent:no_space/full", cairn.StatusDeleting},
+		"a requested one fails":     {"create-snapshot s-x two request=t" + full, cairn.StatusDeleting},
+		"so does that of a primary": {"create-snapshot s-db two request=t; report r-db present p-two:absent:no_space/full", cairn.StatusDeleting},
 		"a scheduled one waits":     {"set-schedule share=s-x when=1h keep=2; cut-scheduled s-x two" + full, cairn.StatusCreating},
-		"an adoption waits":         {"pools n1 fast:1TiB; manage-snapshot s-x two" + full, cairn.StatusCreating},
+		"an adoption waits":         {"pools n1 fast:1TiB; manage-snapshot s-x two request=t" + full, cairn.StatusCreating},
 	} {
 		t.Run(name, func(t *testing.T) {
 			v, err := runMirroredScript(t, share+test.script)

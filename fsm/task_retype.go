@@ -304,7 +304,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 		lacks = "several hosts, and it has that many"
 	case tx.Type(s.Type).MultiAttach() && !t.MultiAttach() && len(tx.ReservationsOf(s.ID)) > 0:
 		lacks = "multi-attach, and it was reserved with that"
-	case s.IsVolume() && hasUnenforceableRateLimit(s.Protocol, t):
+	case s.IsVolume() && tx.hasUnenforceableRateLimit(s.Protocol, t):
 		lacks = "limits of operations or bytes per second over " + string(s.Protocol)
 	}
 	if lacks != "" {
@@ -321,12 +321,6 @@ func (v *View) hasStandbysAfterRetype(s *cairn.Share, t *cairn.ShareType) bool {
 	move := v.Move(s.ID)
 	isLeft := func(r *cairn.Replica) bool { return move != nil && move.Lost && move.Type != "" && r.ID == move.From }
 	return !move.Running() && len(slices.DeleteFunc(v.ReplicasAfterRetype(s, t), isLeft)) > 1
-}
-
-// hasUnenforceableRateLimit reports whether the type sets an I/O rate limit that the protocol's
-// server cannot enforce.
-func hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.ShareType) bool {
-	return !protocol.Traits().Paced && t.Specs[cairn.SpecConsumer] != cairn.ConsumerFrontEnd && (t.Specs[cairn.SpecOperations] != "" || t.Specs[cairn.SpecBytes] != "")
 }
 
 // deriveRetypeTaskState derives the state of a retype in place. Only a conversion takes time.

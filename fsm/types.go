@@ -173,13 +173,13 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	case t.MountSnapshots && t.Format != cairn.FormatFiles:
 		return wrapf(cairn.ErrInvalid, "type %s: only snapshots of file shares can be mounted", t.Name)
 	}
-	if err := cmp.Or(tx.checkEncryptionSpec(t), checkText("driver", t.Driver, maxMetadataKey, false)); err != nil {
+	if err := cmp.Or(tx.checkEncryptionSpec(t), tx.checkShareRateLimit(t), checkText("driver", t.Driver, maxMetadataKey, false)); err != nil {
 		return err
 	}
 	if _, err := cairn.RecycleRetention(t.Specs); err != nil {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
-	if _, err := cairn.ParseRate(t.Specs); err != nil && t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) {
+	if _, err := cairn.ParseRate(t.Specs); err != nil && (t.Format == cairn.FormatBlock && tx.hasVersion(volumesVersion) || tx.hasVersion(localDiskLimitsVersion)) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	if _, err := t.MinCopies(); err != nil && tx.hasVersion(MirrorsVersion) {

@@ -58,7 +58,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Rate:        w.Rate,
 				Primary:     w.primary,
 				IsNew:       isNew(w.Share, row),
-				DefersSyncs: w.Share.DefersSyncs,
+				DefersSyncs: w.Share.DefersSyncs && w.Rate == cairn.Rate{}, // A limited sync could not keep its period.
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})
@@ -84,12 +84,13 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 			Version:  version,
 			Rules:    s.Rules,
 			Squash:   w.Squash,
+			Rate:     w.Rate,
 		}
 		if w.Share.IsVolume() {
 			if !w.shouldExport() || s.Diverged {
 				continue // Only the replica that serves the volume serves its snapshots.
 			}
-			spec.Size, spec.SectorSize, spec.Rate, spec.Primary = s.size, w.Share.SectorSize, w.Rate, w.primary
+			spec.Size, spec.SectorSize, spec.Primary = s.size, w.Share.SectorSize, w.primary
 			spec.HasExactSize = s.hasExactSize
 		}
 		list = append(list, wantedExport{spec: spec, isPublished: len(s.Locations) > 0 || !s.isMounted()})

@@ -107,7 +107,7 @@ func buildDesiredState(v *fsm.View, row *cairn.Replica) *Want {
 			w.maxRPO = time.Duration(t.MaxRPO)
 		}
 	}
-	if w.Share.IsVolume() {
+	if w.Share.HasBlockReplicas() {
 		w.Rate = cairn.RateOf(w.Specs, cairn.ConsumerBackEnd)
 	}
 	w.Address, w.Copied = v.ServiceAddress(row.Share), NeedsCopy(v, row)

@@ -79,6 +79,8 @@ type Dedicated struct {
 	Owner string
 	// RecoveryDir replaces Config.StateDir for the recovery records.
 	RecoveryDir string
+	// Throttle, if not nil, limits the rate of the share's volume.
+	Throttle drivers.Throttle
 }
 
 // DefaultConfig returns the default configuration.
@@ -135,7 +137,7 @@ func New(config Config) (*Exporter, error) {
 	e.server = &server{binary: config.Binary, dir: config.StateDir, logger: config.Logger, prepare: e.file.writeBeforeStart, newRenewer: config.newLeaseRenewer,
 		silence: config.Silence, ping: func(ctx context.Context) error { return pingServer(ctx, config.listenPort()) }}
 	if d := config.Dedicated; d != nil {
-		e.server.recoveryDir, e.server.grace = d.RecoveryDir, config.Grace
+		e.server.recoveryDir, e.server.grace, e.server.throttle = d.RecoveryDir, config.Grace, d.Throttle
 	}
 	e.daemon.Supervise = e.server.supervise
 	return e, nil

@@ -38,8 +38,17 @@ func (s *server) monitorGrace(ctx context.Context, process *tool.Process) {
 			return
 		}
 		stalled := time.AfterFunc(max(s.grace/2, minStallTimeout), kill)
-		// The mount makes this change synchronous, like a client's record. Its owner detects failures.
-		_ = os.Chtimes(s.recoveryDir, time.Time{}, time.Now())
+		s.touchRecoveryDir()
 		stalled.Stop()
 	}
+}
+
+// touchRecoveryDir lifts the share's rate limit meanwhile. That also completes the clients' records,
+// which could wait behind their repeated writes until the grace period has expired.
+func (s *server) touchRecoveryDir() {
+	if s.throttle != nil {
+		defer s.throttle.Lift()()
+	}
+	// The mount makes this change synchronous, like a client's record. Its owner detects failures.
+	_ = os.Chtimes(s.recoveryDir, time.Time{}, time.Now())
 }

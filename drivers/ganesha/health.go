@@ -36,6 +36,9 @@ func (s *server) monitorHealth(ctx context.Context, process *tool.Process) {
 		pingCtx, cancel := context.WithTimeout(ctx, s.silence/checksPerTimeout)
 		err := s.ping(pingCtx)
 		cancel()
+		if s.throttle != nil && s.throttle.HasWaiters() {
+			err = nil // All threads can wait for the share's rate limit.
+		}
 		s.isSilent.Store(err != nil)
 		unanswered++
 		if err == nil {

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
@@ -43,7 +44,8 @@ type server struct {
 
 	newRenewer func() *leaseRenewer // called for each process
 
-	recoveryDir   string // empty unless the server is dedicated
+	recoveryDir   string           // empty unless the server is dedicated
+	throttle      drivers.Throttle // may be nil
 	grace         time.Duration
 	hasGraceEnded atomic.Bool
 	hasStalled    atomic.Bool // whether monitorGrace has killed the last process

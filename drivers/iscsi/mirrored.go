@@ -28,6 +28,13 @@ type Device interface {
 	Close() error
 }
 
+// LimitedDevice is a Device that can enforce ExportSpec.Rate.
+type LimitedDevice interface {
+	Device
+	// SetRate changes the limit, also for the requests that wait. It does not block.
+	SetRate(cairn.Rate)
+}
+
 // Disconnector is the interface that a Server needs to serve synchronous volumes. Such a server must
 // not cache the data of a target with TargetConfig.IsMirrored.
 type Disconnector interface {
@@ -92,6 +99,11 @@ func (e *Exporter) routeThroughDevice(ctx context.Context, x *export, spec drive
 			return err
 		}
 		x.device = device
+	}
+	if limiter, ok := x.device.(LimitedDevice); ok {
+		limiter.SetRate(spec.Rate)
+	} else if spec.Rate != (cairn.Rate{}) {
+		return fmt.Errorf("its device cannot limit operations or bytes per second: %w", cairn.ErrNotSupported)
 	}
 	for i := range targets {
 		targets[i].Root, targets[i].IsMirrored, targets[i].CanZero = x.device.Path(), true, x.device.CanZero()

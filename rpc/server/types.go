@@ -143,7 +143,7 @@ func parseExtraSpec(row *cairn.ShareType, key, value string) error {
 		}
 	}
 	check, isVolumeSpec := volumeSpecs[key]
-	if isVolumeSpec && row.Format != cairn.FormatBlock && key != cairn.SpecMinCopies {
+	if isVolumeSpec && row.Format != cairn.FormatBlock && !slices.Contains([]string{cairn.SpecMinCopies, cairn.SpecOperations, cairn.SpecBytes}, key) {
 		return fmt.Errorf("extra spec %s: is for volumes, whose types have format block: %w", key, cairn.ErrInvalid)
 	}
 	if isVolumeSpec {

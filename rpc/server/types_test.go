@@ -31,7 +31,8 @@ func TestVolumeExtraSpecsAreValidated(t *testing.T) {
 		{"block", "total_iops_sec", "many", "", "such as 500"},
 		{"block", "total_bytes_sec", "-1", "", "such as 100MiB"},
 		{"block", "total_iops", "5", "", "total_iops_sec"},
-		{"files", "total_iops_sec", "500", "", "is for volumes"},
+		{"files", "total_iops_sec", "500", "500", ""},
+		{"files", "consumer", "front-end", "", "is for volumes"},
 	} {
 		row, err := parseShareType(&pb.ShareType{Name: "t", Format: c.format, Specs: map[string]string{c.key: c.value}})
 		if c.refusal == "" && (err != nil || row.Specs[c.key] != c.stored) {

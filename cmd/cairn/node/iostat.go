@@ -48,7 +48,7 @@ type localDevices struct {
 type connectDeviceFunc = func(context.Context, drivers.ExportSpec) (iscsi.Device, error)
 
 // track returns a function like connect, whose devices are listed until they are closed.
-func (l *localDevices) track(connect connectDeviceFunc) connectDeviceFunc {
+func (l *localDevices) track(connect func(context.Context, drivers.ExportSpec) (iscsi.LimitedDevice, error)) connectDeviceFunc {
 	return func(ctx context.Context, spec drivers.ExportSpec) (iscsi.Device, error) {
 		device, err := connect(ctx, spec)
 		if err != nil {
@@ -60,11 +60,11 @@ func (l *localDevices) track(connect connectDeviceFunc) connectDeviceFunc {
 }
 
 type trackedDevice struct {
-	iscsi.Device
+	iscsi.LimitedDevice
 	forget func()
 }
 
 func (d trackedDevice) Close() error {
 	d.forget()
-	return d.Device.Close()
+	return d.LimitedDevice.Close()
 }

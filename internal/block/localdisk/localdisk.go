@@ -14,7 +14,6 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -64,7 +63,7 @@ func (d Devices) RemoveLeftovers(ctx context.Context) error {
 
 // Connect creates a device for spec.Primary. It returns cairn.ErrNotSupported if the kernel has no
 // NBD driver, and cairn.ErrDenied if this process may not use it.
-func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.Device, error) {
+func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.LimitedDevice, error) {
 	driver, err := disk.OpenDriver(ctx)
 	if errors.Is(err, cairn.ErrNotSupported) {
 		return nil, fmt.Errorf("a synchronous volume needs the kernel module nbd to be served over iSCSI; load it on this node: %w", cairn.ErrNotSupported)
@@ -90,7 +89,7 @@ func (d Devices) newServer(spec drivers.ExportSpec, layers *volume.Volume) *serv
 	return newServer(layers.Device, mayServe, d.Logger.With("volume", spec.Share))
 }
 
-// device implements iscsi.Device.
+// device implements iscsi.LimitedDevice.
 type device struct {
 	*server
 	layers      *volume.Volume
@@ -99,6 +98,7 @@ type device struct {
 	size        int64
 	kernel      net.Conn
 	lock        *os.File // the open device
+	queue       queueSettings
 }
 
 // connect creates the device, and hides its contents from this machine, which might otherwise
@@ -130,7 +130,7 @@ func (d *device) connect(sectorSize uint32) error {
 func (d *device) Path() string { return d.path }
 
 func (d *device) CanZero() bool {
-	limit, err := os.ReadFile(filepath.Join("/sys/block", filepath.Base(d.path), "queue/write_zeroes_max_bytes"))
+	limit, err := os.ReadFile(d.queuePath("write_zeroes_max_bytes"))
 	return err == nil && strings.TrimSpace(string(limit)) != "0"
 }
 
@@ -148,6 +148,7 @@ func (d *device) Grow(size int64) error {
 func (d *device) Close() (err error) {
 	d.Interrupt()
 	if d.path != "" {
+		d.restoreQueue()
 		err = d.driver.Disconnect(d.path)
 	}
 	if d.lock != nil {

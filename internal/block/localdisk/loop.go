@@ -17,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/blockfile"
+	"github.com/cairn-storage/cairn/internal/block/ratelimit"
 )
 
 // LoopBlockSize is the sector size of a Loop. All of its requests are aligned to it.
@@ -51,6 +52,7 @@ func (l *Loops) Connect(device block.Device, access Access, index int, mayServe 
 		return nil, err
 	}
 	loop := &Loop{server: newServer(device, mayServe, logger), relay: ours, index: index, disconnected: make(chan struct{})}
+	loop.server.hasFreeTrims = true
 	loop.server.isLive.Store(true)
 	go func() {
 		defer close(loop.disconnected)
@@ -109,6 +111,9 @@ func (l *Loops) Close() error {
 
 // Path returns the device's path.
 func (l *Loop) Path() string { return l.file.Name() }
+
+// Limiter returns the limiter of the device's reads and writes. It starts without a limit.
+func (l *Loop) Limiter() *ratelimit.Limiter { return l.server.executor.Limiter }
 
 // Lock keeps udev from reading the device until it is closed. It waits for a read in progress.
 func (l *Loop) Lock() error {

@@ -17,6 +17,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block"
 	"github.com/cairn-storage/cairn/internal/block/hostio"
+	"github.com/cairn-storage/cairn/internal/block/ratelimit"
 )
 
 // retryInterval is how often a waiting request checks whether the node has its lease again.
@@ -27,6 +28,9 @@ const retryInterval = 100 * time.Millisecond
 type server struct {
 	executor hostio.Executor
 	logger   *slog.Logger
+	// hasFreeTrims exempts trims and zeros from the rate limit. A loop device starts no other request
+	// during one, and the node itself trims all free space after each mount.
+	hasFreeTrims bool
 
 	isLive     atomic.Bool // until it is set, reads return zeros and all else fails
 	isDraining atomic.Bool // once it is set, a request that this node may not serve fails
@@ -39,7 +43,7 @@ type server struct {
 }
 
 func newServer(device block.Device, mayServe func() bool, logger *slog.Logger) *server {
-	s := &server{logger: logger, executor: hostio.Executor{Device: device, MayServe: mayServe}}
+	s := &server{logger: logger, executor: hostio.Executor{Device: device, MayServe: mayServe, Limiter: ratelimit.New()}}
 	s.resume()
 	return s
 }
@@ -113,6 +117,12 @@ func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data
 			return nil
 		}
 		return cairn.ErrUnavailable
+	}
+	if s.hasFreeTrims && (q.Command == client.Trim || q.Command == client.WriteZeroes) {
+		q.Flags |= hostio.FlagAdmitted
+	}
+	if err := s.executor.Admit(ctx, &q); err != nil { // The repetitions below are not charged.
+		return err
 	}
 	for ctx.Err() == nil {
 		err := s.executor.Execute(ctx, q, data)

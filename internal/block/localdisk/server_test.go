@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/block/volume"
@@ -137,4 +138,23 @@ func TestNewDeviceHidesItsContents(t *testing.T) {
 	k.expect(client.Read, "\x00\x00\x00\x00")
 	k.send(client.Write, 0, 0)
 	k.expect(client.Write, "error")
+}
+
+func TestRateLimitDelaysRequestsUntilInterrupted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		k := newKernel(t)
+		k.executor.Limiter.SetRate(cairn.Rate{Bytes: 2})
+		start := time.Now()
+		for _, command := range []uint16{client.Write, client.Flush, client.Read, client.Write} {
+			k.send(command, 0, 4)
+			k.expect(command, map[uint16]string{client.Write: "ok", client.Flush: "ok", client.Read: "ica."}[command])
+		}
+		k.send(client.Write, 0, 4)
+		synctest.Wait()
+		k.Interrupt()
+		k.expect(client.Write, "error")
+		if took := time.Since(start); took != 3900*time.Millisecond {
+			t.Errorf("took %v, want the cost of two requests", took)
+		}
+	})
 }

@@ -121,7 +121,7 @@ func (e *Exporter) createServer(spec drivers.ExportSpec) (_ *server, err error) 
 	}
 	config := e.config
 	config.StateDir, config.Silence, config.Logger = s.dir, silence, config.Logger.With("share", spec.Share)
-	config.Dedicated = &ganesha.Dedicated{Port: s.port, Owner: string(spec.Share), RecoveryDir: spec.RecoveryDir}
+	config.Dedicated = &ganesha.Dedicated{Port: s.port, Owner: string(spec.Share), RecoveryDir: spec.RecoveryDir, Throttle: spec.Throttle}
 	if s.Exporter, err = ganesha.New(config); err != nil {
 		return nil, err
 	}

@@ -118,7 +118,11 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 		return nil, err
 	}
 	defer e.fs.abortAfter(ctx)()
+	limiter := e.fs.loop.Limiter()
+	defer limiter.Lift()()
+	limiter.SetRate(spec.Rate)
 	inner := spec
+	inner.Throttle = limiter
 	inner.Root, inner.Staging, inner.EnforceSize, inner.Primary, inner.IsMounted = e.fs.root(), "", false, nil, true
 	if e.fs.mode == writeBack || x.protocol == cairn.ProtocolNFS && spec.Server != "" && spec.ID.Snapshot == "" {
 		if inner.RecoveryDir, err = e.fs.prepareRecoveryDir(ctx); err != nil {
@@ -175,6 +179,7 @@ func (x exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 // withdraw removes the export before its device fails, so that clients get no I/O errors. A server
 // cannot exit while its requests wait for the volume, so those fail after a while.
 func (x exporter) withdraw(ctx context.Context, e *export) error {
+	defer e.fs.loop.Limiter().Lift()()
 	blocked := time.AfterFunc(stopTimeout, e.fs.abort)
 	err := x.Exporter.Unexport(ctx, e.spec.ID)
 	blocked.Stop()
@@ -207,7 +212,7 @@ func (x exporter) Exports(ctx context.Context) ([]drivers.ExportSpec, error) {
 		}
 		spec := &all[i]
 		spec.Root, spec.Staging, spec.EnforceSize, spec.Primary, spec.Size = e.spec.Root, e.spec.Staging, e.spec.EnforceSize, e.spec.Primary, min(e.size, e.spec.Size)
-		spec.RolledBackAt, spec.DefersSyncs = e.spec.RolledBackAt, e.spec.DefersSyncs
+		spec.RolledBackAt, spec.DefersSyncs, spec.Rate, spec.Throttle = e.spec.RolledBackAt, e.spec.DefersSyncs, e.spec.Rate, nil
 		if !isServed || e.fs.isBroken.Load() {
 			spec.Root = ""
 		}

@@ -187,6 +187,7 @@ func (m *Mounter) Sync(ctx context.Context, id cairn.ReplicaID) error {
 	}
 	ctx, cancel := m.untilBlocked(ctx, e.spec)
 	defer cancel()
+	defer e.fs.loop.Limiter().Lift()()
 	return e.fs.sync(ctx)
 }
 
@@ -229,6 +230,7 @@ func (m *Mounter) Close(stopServers func() error) error {
 	for _, e := range m.exports {
 		if e.fs != nil {
 			e.fs.isBroken.Store(true) // A failure from now on is expected.
+			e.fs.loop.Limiter().SetRate(cairn.Rate{})
 		}
 	}
 	m.mu.Unlock()
