@@ -21,6 +21,7 @@ const (
 	ProtocolSMB    Protocol = "smb"
 	ProtocolNBD    Protocol = "nbd"
 	ProtocolISCSI  Protocol = "iscsi"
+	ProtocolISER   Protocol = "iser"
 )
 
 // Traits describes how a protocol behaves. Test a trait instead of comparing protocol names. Only
@@ -35,6 +36,9 @@ type Traits struct {
 	// accept writes. Such a share can also have a service address (a floating IP), which moves
 	// together with the fence.
 	Gated bool
+	// BypassesFilter is true if the server keeps running when the Cairn process stops, and neither a
+	// packet filter nor a reset of its connections can block its hosts.
+	BypassesFilter bool
 	// Holds is true if the exporter can quiesce writes while a snapshot is taken.
 	Holds bool
 	// Disconnects is true if the exporter cannot quiesce writes, but can disconnect writers during
@@ -90,6 +94,8 @@ func (p Protocol) Traits() Traits {
 		}
 	case ProtocolISCSI:
 		return Traits{Title: "iSCSI", Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
+	case ProtocolISER:
+		return Traits{Title: "iSER", Format: FormatBlock, Since: 11, BypassesFilter: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
 	}
 	return Traits{}
 }
@@ -98,7 +104,7 @@ func (p Protocol) Traits() Traits {
 // default.
 func Protocols(format Format) []Protocol {
 	if format == FormatBlock {
-		return []Protocol{ProtocolNBD, ProtocolISCSI}
+		return []Protocol{ProtocolNBD, ProtocolISCSI, ProtocolISER}
 	}
 	return []Protocol{ProtocolWebDAV, ProtocolNFS, ProtocolSMB}
 }

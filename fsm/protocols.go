@@ -14,3 +14,19 @@ func (v *View) checkProtocolAccepted(c Command, ref cairn.Ref, p cairn.Protocol)
 	}
 	return nil
 }
+
+// CheckProtocolServesType rejects a type whose guarantees need a fence that the share's protocol
+// lacks. A synchronous volume needs one even without failovers: when its primary stops, the node
+// fails the waiting requests, and no host may receive those errors.
+func CheckProtocolServesType(s *cairn.Share, t *cairn.ShareType) error {
+	const advice = "use a type without synchronous replication and with failover=manual, or another protocol"
+	switch traits := s.Protocol.Traits(); {
+	case !traits.BypassesFilter:
+		return nil
+	case t.Failover == cairn.FailoverAuto:
+		return wrapf(cairn.ErrNotSupported, "%s: type %s fails over automatically, but no packet filter can fence the hosts of %s, and they cannot follow to another node; %s", s.Ref(), t.Name, traits.Title, advice)
+	case t.Replication == cairn.ReplicationSync:
+		return wrapf(cairn.ErrNotSupported, "%s: type %s is synchronous, but the hosts of %s would get I/O errors when its primary stops; %s", s.Ref(), t.Name, traits.Title, advice)
+	}
+	return nil
+}

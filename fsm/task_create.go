@@ -293,8 +293,8 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 	case s.Source != "" && !t.Clone:
 		return wrapf(cairn.ErrNotSupported, "%s %s: type %s does not offer %[1]ss from snapshots", s.Ref().Kind, s.Name, t.Name)
 	}
-	if s.Source == "" {
-		return nil
+	if err := CheckProtocolServesType(s, t); err != nil || s.Source == "" {
+		return err
 	}
 	if s.CopyOf != "" {
 		return tx.checkCopySource(s)

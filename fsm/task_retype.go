@@ -276,7 +276,7 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	for range tx.RulesOf(s.ID, "") {
 		attached++
 	}
-	if err := CheckSameLayout(s, tx.EffectiveType(s, t)); err != nil {
+	if err := cmp.Or(CheckSameLayout(s, tx.EffectiveType(s, t)), CheckProtocolServesType(s, t)); err != nil {
 		return err
 	}
 	lacks := ""

@@ -101,6 +101,26 @@ func TestVolumeRestrictions(t *testing.T) {
 	}
 }
 
+func TestUnfencedProtocolsRejectTypesThatNeedFence(t *testing.T) {
+	for _, protocol := range []string{"iser"} {
+		setup := "pools n3 fast:100GiB slow:100GiB san:100GiB fabric:100GiB:proto~" + protocol + ":with~live_snapshot:with~fence;" +
+			"create-type auto format=block replication=dr failover=auto; create-type checked format=block replication=sync;"
+		create := func(kind string) string {
+			return "create-share z format=block pool=n3/fabric protocol=" + protocol + " type=" + kind + ";"
+		}
+		created := create("one") + "report r-z present;"
+		for _, test := range []struct{ name, script, rejection string }{
+			{"manual failover", created, ""},
+			{"automatic failover", create("auto"), "no packet filter can fence"},
+			{"synchronous", create("checked"), "would get I/O errors"},
+			{"retype to automatic failover", created + "retype s-z auto", "no packet filter can fence"},
+			{"retype to synchronous", created + "retype s-z checked", "would get I/O errors"},
+		} {
+			t.Run(protocol+"/"+test.name, func(t *testing.T) { expectLastCommand(t, setup+test.script, test.rejection) })
+		}
+	}
+}
+
 // The valid documents and annotations were recorded from release 6ff02c39.
 func TestUpgradeMigratesCinderObjects(t *testing.T) {
 	const (

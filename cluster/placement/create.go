@@ -137,6 +137,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 			return nil, err
 		}
 	}
+	if err := fsm.CheckProtocolServesType(&share, kind); err != nil {
+		return nil, err
+	}
 	c.useFileServer(v, &share, old)
 	share.Metadata = v.InheritSMBOptions(share.Protocol, share.Metadata, c.inheritedMetadata(origin, old))
 	desired := cmp.Or(c.Replicas, DefaultReplicas(v, kind, share.Protocol))

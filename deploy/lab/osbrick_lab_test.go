@@ -18,10 +18,8 @@ import (
 // TestLabOSBrick attaches a volume as Nova does: with Cinder's attachments API and os-brick. It
 // then reads what was written through an attachment of Cairn's own.
 func TestLabOSBrick(t *testing.T) {
-	const gib = 1 << 30
 	startInitiator(t)
-	dir := t.TempDir()
-	c, err := local.New(local.Config{Dir: dir, Executable: "cairn", PoolSize: "4GiB", Patience: 5})
+	c, err := local.New(local.Config{Dir: t.TempDir(), Executable: "cairn", PoolSize: "4GiB", Patience: 5})
 	mustSucceed(t, err)
 	t.Cleanup(func() { mustSucceed(t, c.Close()) })
 	server, err := c.Prepare()
@@ -29,11 +27,19 @@ func TestLabOSBrick(t *testing.T) {
 	writeFile(t, server.File, readFile(t, server.File)+"\n[openstack]\n[iscsi]\nserver = \"lio\"\nlisten = [\""+server.Host+":3260\"]\n")
 	mustSucceed(t, c.Start(t.Context(), 1))
 	o := &operator{t, c}
-	ca, err := c.CA()
+	o.checkOSBrickData(o.runOSBrick("iSCSI"))
+}
+
+func osBrickData() []byte { return bytes.Repeat([]byte("os-brick"), 8<<10) }
+
+// runOSBrick runs testdata/osbrick.py with a volume type whose storage_protocol is given, and
+// returns the volume's ID.
+func (o *operator) runOSBrick(protocol string) string {
+	t, dir, server := o.T, o.TempDir(), o.cluster.Servers()[0]
+	ca, err := o.cluster.CA()
 	mustSucceed(t, err)
-	data := bytes.Repeat([]byte("os-brick"), 8<<10)
 	writeFile(t, filepath.Join(dir, "ca.pem"), string(ca))
-	writeFile(t, filepath.Join(dir, "data"), string(data))
+	writeFile(t, filepath.Join(dir, "data"), string(osBrickData()))
 	writeFile(t, filepath.Join(dir, "password"), "correct horse")
 	o.runCLI("user", "password", "admin", "--password-file", filepath.Join(dir, "password"))
 
@@ -51,13 +57,18 @@ func TestLabOSBrick(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	result, err := tool.NewMachine().Run(ctx, tool.Cmd{
-		Name: "python3", Args: []string{"testdata/osbrick.py", "https://" + server.HTTPAddress(), dir}, Stderr: t.Output(),
+		Name: "python3", Args: []string{"testdata/osbrick.py", "https://" + server.HTTPAddress(), dir, protocol}, Stderr: t.Output(),
 	})
 	if err != nil {
 		t.Fatalf("%v\nthe server's log:\n%s", err, readFile(t, server.Log))
 	}
+	return strings.TrimSpace(string(result.Stdout))
+}
 
-	volume := strings.TrimSpace(string(result.Stdout))
+// checkOSBrickData reads what os-brick has written to a volume, and deletes the volume.
+func (o *operator) checkOSBrickData(volume string) {
+	const gib = 1 << 30
+	t, data := o.T, osBrickData()
 	disk, err := os.Open(strings.TrimSpace(o.runCLI("volume", "attach", volume, "--here")))
 	mustSucceed(t, err)
 	for _, offset := range []int64{0, gib} {

@@ -21,6 +21,8 @@ type Login struct {
 	Portal, Target string
 	LUN            int
 	CHAP           cairn.CHAP
+	// Interface is the interface of open-iscsi, such as "iser". The default uses TCP.
+	Interface string
 }
 
 // ErrNoInitiatorName reports that open-iscsi has not generated this machine's name yet.
@@ -126,6 +128,9 @@ func (l Login) runISCSIAdm(ctx context.Context, okCode int, args ...string) erro
 	args = append([]string{"-m", "node", "-T", l.Target}, args...)
 	if l.Portal != "" {
 		args = append(args, "-p", l.Portal)
+	}
+	if l.Interface != "" {
+		args = append(args, "-I", l.Interface)
 	}
 	_, err := tool.NewMachine().Run(ctx, tool.Cmd{Name: "iscsiadm", Args: args, Redact: []string{l.CHAP.Password, l.CHAP.TargetPassword}})
 	var exit *tool.ExitError

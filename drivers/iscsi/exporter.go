@@ -63,6 +63,8 @@ type Pauser interface {
 // Config configures an Exporter.
 type Config struct {
 	Server Server
+	// Fabric derives the targets and their locations. If it is nil, they are those of iSCSI over TCP.
+	Fabric Fabric
 	// Portals are the addresses at which hosts reach the node, with the preferred one first.
 	Portals []netip.AddrPort
 	// Listen holds the server's listen addresses. Service addresses require a wildcard address.
@@ -110,6 +112,9 @@ var (
 
 // NewExporter returns an exporter without exports.
 func NewExporter(config Config) *Exporter {
+	if config.Fabric == nil {
+		config.Fabric = tcp{}
+	}
 	return &Exporter{config: config, served: make(map[drivers.ExportID]*export), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
@@ -137,7 +142,7 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 // than the volume, cairn.ErrStale for an epoch below the exported or fenced one, and the guard's
 // error if the guard rejects the export.
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
-	targets, err := Targets(spec, e.config.Secrets)
+	targets, err := e.config.Fabric.Targets(spec, e.config.Secrets)
 	if err == nil {
 		err = cmp.Or(e.checkServiceAddress(spec), e.checkPrimary(spec))
 	}
@@ -151,7 +156,7 @@ func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn
 	if err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
-	return Locations(spec, e.config.Portals), nil
+	return e.config.Fabric.Locations(spec, e.config.Portals), nil
 }
 
 // checkServiceAddress rejects a service address on which the server would not listen.

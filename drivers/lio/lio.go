@@ -28,6 +28,8 @@ import (
 type Config struct {
 	// Listen holds the addresses on which the kernel accepts hosts.
 	Listen []netip.AddrPort
+	// IsISER makes the targets accept RDMA too. They are then those of iscsi.ISER.
+	IsISER bool
 	// Files provides access to configfs. If it is nil, the default Configfs is used.
 	Files  Files
 	Logger *slog.Logger
@@ -40,6 +42,8 @@ type Config struct {
 type Server struct {
 	config Config
 	files  Files
+	// prefix starts the names of the server's targets, and hbaSuffix ends those of its HBAs.
+	prefix, hbaSuffix string
 
 	mu sync.Mutex
 	// retained holds the targets kept from an earlier process for their persistent reservations, by
@@ -70,7 +74,10 @@ func New(ctx context.Context, config Config) (*Server, error) {
 	if config.Files == nil {
 		config.Files = defaultFiles
 	}
-	s := &Server{config: config, files: config.Files, retained: make(map[string]retainedTarget)}
+	s := &Server{config: config, files: config.Files, prefix: iscsi.Prefix, hbaSuffix: hbaSuffix, retained: make(map[string]retainedTarget)}
+	if config.IsISER {
+		s.prefix, s.hbaSuffix = iscsi.ISERPrefix, iserHBASuffix
+	}
 	// Run the cleanup through calls.Do so that ctx can interrupt the wait: removing a target blocks
 	// while its disk hangs.
 	var tracker calls.Calls
@@ -100,7 +107,7 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 		}
 	}
 	for _, name := range targets {
-		if !strings.HasPrefix(name, iscsi.Prefix) {
+		if !strings.HasPrefix(name, s.prefix) {
 			continue
 		}
 		withdraw := s.Shut
@@ -112,12 +119,12 @@ func (s *Server) removeAllTargets(ctx context.Context, keepReserved bool) error 
 		}
 	}
 	for _, kind := range []string{"fileio", "iblock"} {
-		disks, err := s.files.List("core/" + kind + hbaSuffix)
+		disks, err := s.files.List("core/" + kind + s.hbaSuffix)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 		for _, disk := range disks {
-			if err := s.removeIfExists("core/" + kind + hbaSuffix + "/" + disk); err != nil && !s.hasRetainedTarget(disk) && disk != "hba_info" && disk != "hba_mode" {
+			if err := s.removeIfExists("core/" + kind + s.hbaSuffix + "/" + disk); err != nil && !s.hasRetainedTarget(disk) && disk != "hba_info" && disk != "hba_mode" {
 				return err
 			}
 		}
@@ -243,14 +250,26 @@ func (s *Server) ensureTarget(cfg iscsi.TargetConfig) error {
 	if err := s.writeAttrs(group+"/attrib", setting{"authentication", "1"}, setting{"generate_node_acls", "0"}, setting{"demo_mode_discovery", "0"}); err != nil {
 		return err
 	}
+	if err := s.ensurePortals(group); err != nil {
+		return err
+	}
+	return s.writeAttrs(group, setting{"enable", "1"})
+}
+
+func (s *Server) ensurePortals(group string) error {
 	for _, at := range s.config.Listen {
-		if err := s.ensureDir(group + "/np/" + at.String()); errors.Is(err, syscall.EADDRINUSE) {
+		portal := group + "/np/" + at.String()
+		err := s.ensureDir(portal)
+		if err == nil && s.config.IsISER {
+			err = s.enableISER(portal)
+		}
+		if errors.Is(err, syscall.EADDRINUSE) {
 			return fmt.Errorf("another server, such as tgtd, listens on %s: %w", at, cairn.ErrInUse)
 		} else if err != nil {
 			return fmt.Errorf("listen on %s: %w", at, err)
 		}
 	}
-	return s.writeAttrs(group, setting{"enable", "1"})
+	return nil
 }
 
 func lunPath(dir string) string { return fmt.Sprintf("%s/lun/lun_%d", dir, iscsi.LUN) }
@@ -270,7 +289,7 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 		// has. Smaller sectors require the page cache, which only the fileio backstore uses.
 		kind, control = "iblock", "udev_path="+cfg.Root+",readonly=0"
 	}
-	dir := "core/" + kind + hbaSuffix + "/" + cfg.Disk.Serial
+	dir := "core/" + kind + s.hbaSuffix + "/" + cfg.Disk.Serial
 	if err := s.ensureDir(path.Dir(dir)); err != nil {
 		return "", err
 	}

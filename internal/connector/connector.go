@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/iscsi"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -32,7 +33,9 @@ type Connector struct {
 func All() []Connector {
 	return []Connector{
 		{Protocol: cairn.ProtocolNBD, IsRelayed: true, QEMU: nbdForQEMU, Libvirt: nbdForLibvirt, WithTarget: withNBDTarget},
-		{Protocol: cairn.ProtocolISCSI, Initiator: openISCSI{}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},
+		{Protocol: cairn.ProtocolISCSI, Initiator: openISCSI{"", iscsi.TargetsOf}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},
+		// QEMU uses TCP, which every portal of iSER accepts too.
+		{Protocol: cairn.ProtocolISER, Initiator: openISCSI{"iser", iscsi.ISER{}.TargetsOf}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},
 	}
 }
 

@@ -14,16 +14,19 @@ import (
 )
 
 // openISCSI is the kernel's iSCSI initiator.
-type openISCSI struct{}
+type openISCSI struct {
+	iface     string // interface of open-iscsi; "" for TCP
+	targetsOf func(cairn.ShareID) []string
+}
 
-func (openISCSI) Connect(ctx context.Context, to *pb.ConnectionData) (string, error) {
-	return disk.Login{Portal: to.GetTargetPortal(), Target: to.GetTargetIqn(), LUN: int(to.GetTargetLun()), CHAP: cairn.CHAP{
+func (o openISCSI) Connect(ctx context.Context, to *pb.ConnectionData) (string, error) {
+	return disk.Login{Interface: o.iface, Portal: to.GetTargetPortal(), Target: to.GetTargetIqn(), LUN: int(to.GetTargetLun()), CHAP: cairn.CHAP{
 		User: to.GetAuthUsername(), Password: to.GetAuthPassword(), TargetUser: to.GetTargetAuthUsername(), TargetPassword: to.GetTargetAuthPassword(),
 	}}.Connect(ctx)
 }
 
-func (openISCSI) Find(volume cairn.ShareID) (string, error) {
-	for _, target := range iscsi.TargetsOf(volume) {
+func (o openISCSI) Find(volume cairn.ShareID) (string, error) {
+	for _, target := range o.targetsOf(volume) {
 		if device, err := disk.Session(target, iscsi.LUN); err != nil || device != "" {
 			return device, err
 		}
@@ -31,8 +34,8 @@ func (openISCSI) Find(volume cairn.ShareID) (string, error) {
 	return "", nil
 }
 
-func (openISCSI) Disconnect(ctx context.Context, volume cairn.ShareID) error {
-	for _, target := range iscsi.TargetsOf(volume) {
+func (o openISCSI) Disconnect(ctx context.Context, volume cairn.ShareID) error {
+	for _, target := range o.targetsOf(volume) {
 		if err := logOut(ctx, target); err != nil {
 			return err
 		}
@@ -40,8 +43,8 @@ func (openISCSI) Disconnect(ctx context.Context, volume cairn.ShareID) error {
 	return nil
 }
 
-func (openISCSI) Abort(ctx context.Context, volume cairn.ShareID) (err error) {
-	for _, target := range iscsi.TargetsOf(volume) {
+func (o openISCSI) Abort(ctx context.Context, volume cairn.ShareID) (err error) {
+	for _, target := range o.targetsOf(volume) {
 		device, findErr := disk.Session(target, iscsi.LUN)
 		if err = errors.Join(err, findErr); device != "" {
 			err = errors.Join(err, disk.Logout(ctx, target))

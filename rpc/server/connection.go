@@ -72,6 +72,7 @@ func connectionFormats() map[cairn.Protocol]connectionFormat {
 	return map[cairn.Protocol]connectionFormat{
 		cairn.ProtocolNBD:   {(*connection).nbdURL, (*connection).addNBDData},
 		cairn.ProtocolISCSI: {(*connection).iscsiURL, (*connection).addISCSIData},
+		cairn.ProtocolISER:  {(*connection).iscsiURL, (*connection).addISCSIData},
 	}
 }
 

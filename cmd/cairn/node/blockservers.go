@@ -31,6 +31,10 @@ func blockServers() map[cairn.Protocol]blockServer {
 			clusterKeys: []string{"server", "listen"}, clusterDefaults: map[string]string{"server": ISCSITgt},
 			section: func(c *Config) (blockSection, bool) { return c.ISCSI, c.ISCSI != nil },
 		},
+		cairn.ProtocolISER: {
+			clusterKeys: []string{"listen"},
+			section:     func(c *Config) (blockSection, bool) { return c.ISER, c.ISER != nil },
+		},
 	}
 }
 

@@ -62,6 +62,7 @@ type ClientsConfig struct {
 	SMB       *SMBConfig       `toml:"smb"`
 	NBD       *NBDConfig       `toml:"nbd"`
 	ISCSI     *ISCSIConfig     `toml:"iscsi"`
+	ISER      *ISERConfig      `toml:"iser"`
 	Gateway   GatewayConfig    `toml:"gateway"`
 	Metrics   MetricsConfig    `toml:"metrics"`
 	OpenStack *OpenStackConfig `toml:"openstack"`

@@ -18,7 +18,7 @@ import (
 // other protocols are served outside this process, so their figures come from the kernel.
 func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.Meter {
 	kernel, isFailing := iostat.Kernel{Proc: "/proc", Sys: "/sys"}, false
-	external := slices.DeleteFunc(cairn.SettingProtocols(), func(p cairn.Protocol) bool { return !p.Traits().Gated })
+	external := slices.DeleteFunc(cairn.SettingProtocols(), func(p cairn.Protocol) bool { return !p.Traits().Gated && !p.Traits().BypassesFilter })
 	return &iostat.Meter{History: &n.history, Collect: func(add func(cairn.ReplicaID, iostat.Reading)) (exported int) {
 		count := func(id cairn.ReplicaID, reading iostat.Reading) { exported++; add(id, reading) }
 		files.CollectIO(count)

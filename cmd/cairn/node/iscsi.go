@@ -95,17 +95,22 @@ func (*ISCSIConfig) open(ctx context.Context, n *Node, config Config) (*protocol
 }
 
 func (c *ISCSIConfig) listenAddresses() ([]netip.AddrPort, error) {
-	if len(c.Listen) == 0 {
-		return []netip.AddrPort{netip.AddrPortFrom(netip.IPv4Unspecified(), iscsi.Port)}, nil
+	return parseTargetAddresses("iscsi.listen", c.Listen, iscsi.Port)
+}
+
+// parseTargetAddresses parses the value of a key that lists addresses with one port.
+func parseTargetAddresses(key string, texts []string, defaultPort uint16) ([]netip.AddrPort, error) {
+	if len(texts) == 0 {
+		return []netip.AddrPort{netip.AddrPortFrom(netip.IPv4Unspecified(), defaultPort)}, nil
 	}
 	var all []netip.AddrPort
-	for _, text := range c.Listen {
+	for _, text := range texts {
 		address, err := netip.ParseAddrPort(text)
 		switch {
 		case err != nil || address.Port() == 0:
-			return nil, fmt.Errorf("iscsi.listen %q: want an IP address with a port, such as 10.0.0.1:3260: %w", text, cairn.ErrInvalid)
+			return nil, fmt.Errorf("%s %q: want an IP address with a port, such as 10.0.0.1:%d: %w", key, text, defaultPort, cairn.ErrInvalid)
 		case len(all) > 0 && all[0].Port() != address.Port():
-			return nil, fmt.Errorf("iscsi.listen %q: has another port than %s: %w", text, all[0], cairn.ErrInvalid)
+			return nil, fmt.Errorf("%s %q: has another port than %s: %w", key, text, all[0], cairn.ErrInvalid)
 		}
 		all = append(all, address)
 	}
@@ -160,9 +165,7 @@ func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPo
 		if err != nil {
 			return nil, nil, err
 		}
-		if dir, err := lio.CreateReservationDir(); err != nil {
-			logger.Warn("lio: hosts cannot register for persistent reservations until this directory exists; create it", "directory", dir, "error", err)
-		}
+		createReservationDir(logger)
 		return server, nil, nil
 	}
 	// An earlier process's tgtd was killed with it, but cannot exit while its requests wait.
@@ -176,8 +179,19 @@ func (c *ISCSIConfig) newTargetServer(ctx context.Context, listen []netip.AddrPo
 	return server, func() error { return fence.CheckPortOwner(listen[0].Port(), server.PID) }, nil
 }
 
+func createReservationDir(logger *slog.Logger) {
+	if dir, err := lio.CreateReservationDir(); err != nil {
+		logger.Warn("lio: hosts cannot register for persistent reservations until this directory exists; create it", "directory", dir, "error", err)
+	}
+}
+
 func tgtConfig(dataDir string, listen []netip.AddrPort, logger *slog.Logger) tgt.Config {
 	return tgt.Config{StateDir: filepath.Join(dataDir, "tgt"), Listen: listen, Logger: logger}
+}
+
+func (n *Node) attachmentSecrets() iscsi.Secrets {
+	key := n.member.Identity().ClusterKey
+	return func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret }
 }
 
 // openISCSI creates the iSCSI exporter. The target server runs outside this process, so a packet
@@ -198,12 +212,9 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	if err != nil {
 		return nil, err
 	}
-	key := n.member.Identity().ClusterKey
 	exporter := iscsi.NewExporter(iscsi.Config{
 		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: n.localDevices.track(devices.Connect),
-		Secrets: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
-
-		Registrations: registrationStore{n.member},
+		Secrets: n.attachmentSecrets(), Registrations: registrationStore{n.member},
 	})
 	gate, err := n.newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,

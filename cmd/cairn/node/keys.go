@@ -185,6 +185,9 @@ func optionalSectionDocs() []section {
 			{name: "listen", format: "a list of addresses", defaultValue: fmt.Sprintf(`["0.0.0.0:%d"]`, iscsi.Port), description: "IP addresses with a port. All must use the same port. The first address is preferred."},
 			{name: "interface", example: `"eth0"`, description: "Network interface for the service addresses of volumes. Default: the one with an address in the same network."},
 		}},
+		{header: "[iser]", description: "Serve volumes over iSER, with the kernel's target. iSER is disabled without this section.", keys: []key{
+			{name: "listen", format: "a list of addresses", defaultValue: fmt.Sprintf(`["0.0.0.0:%d"]`, iserPort), description: "IP addresses of RDMA adapters, with one port that is not that of iSCSI. A wildcard stands for the first address of each adapter."},
+		}},
 		{header: "[https]", description: "Public URL, certificate and TLS version of the `http` port.", keys: []key{
 			{name: "url", example: `"https://files.example.com"`, description: "Base URL of shares that is published to clients, such as that of a load balancer. Default: the address of `http`."},
 			{name: "names", format: "a list of names", example: `["files.example.com"]`, description: "Additional names and IP addresses for the node's certificate. The host of `url` is always included."},

@@ -165,6 +165,9 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 		// This instance causes no handover, because a restart keeps the clients' file handles valid.
 		poll(cairn.LoopServe, name+" replies", gate.CheckReplies)
 	}
+	if server.protocol.Traits().BypassesFilter {
+		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server) })
+	}
 	if volumes := server.volumes; volumes != nil {
 		own.Go(func() error { return volumes.Serve(ctx, volumes.listener) })
 		run(volumes.addresses.Run)

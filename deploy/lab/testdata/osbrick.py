@@ -1,4 +1,4 @@
-"""usage: osbrick.py URL DIR
+"""usage: osbrick.py URL DIR STORAGE_PROTOCOL
 
 Creates a volume, and attaches, extends and detaches it in Nova's order. Writes DIR/data at offset 0
 and, after the extension, at 1 GiB. Prints the volume's ID. DIR also has ca.pem and admin's password.
@@ -21,7 +21,7 @@ from oslo_concurrency import lockutils
 from oslo_config import cfg
 
 GIB = 1 << 30
-url, directory = sys.argv[1], pathlib.Path(sys.argv[2])
+url, directory, protocol = sys.argv[1], pathlib.Path(sys.argv[2]), sys.argv[3]
 tls = ssl.create_default_context(cafile=directory / 'ca.pem')
 headers = {'Content-Type': 'application/json', 'OpenStack-API-Version': 'volume 3.44'}
 
@@ -60,7 +60,8 @@ privileged.default.set_client_mode(False)  # This process is root, and needs no 
 user = {'id': 'admin', 'password': (directory / 'password').read_text()}
 login = {'identity': {'methods': ['password'], 'password': {'user': user}}, 'scope': {'project': {'id': 'default'}}}
 headers['X-Auth-Token'] = send('POST', '/identity/v3/auth/tokens', {'auth': login}).headers['X-Subject-Token']
-volume = cinder('POST', '/volumes', {'volume': {'size': 1}})['volume']['id']
+cinder('POST', '/types', {'volume_type': {'name': 'san', 'extra_specs': {'storage_protocol': protocol}}})
+volume = cinder('POST', '/volumes', {'volume': {'size': 1, 'volume_type': 'san'}})['volume']['id']
 volume_path = '/volumes/' + volume
 await_volume('available', 1)
 
@@ -68,7 +69,9 @@ reservation = {'volume_uuid': volume, 'instance_uuid': str(uuid.uuid4())}
 attachment_path = '/attachments/' + cinder('POST', '/attachments', {'attachment': reservation})['attachment']['id']
 host = connector.get_connector_properties(None, '127.0.0.1', multipath=False, enforce_multipath=False)
 info = cinder('PUT', attachment_path, {'attachment': {'connector': host}})['attachment']['connection_info']
-brick = connector.InitiatorConnector.factory(info['driver_volume_type'], None, device_scan_attempts=5)
+assert info['driver_volume_type'] == {'iSCSI': 'iscsi', 'iSER': 'iser'}[protocol], info
+transport = 'iser' if protocol == 'iSER' else 'default'  # Nova's volume driver chooses it.
+brick = connector.InitiatorConnector.factory(info['driver_volume_type'], None, device_scan_attempts=5, transport=transport)
 device = brick.connect_volume(info)
 cinder('POST', attachment_path + '/action', {'os-complete': None})
 await_volume('in-use', 1)

@@ -71,6 +71,7 @@ func applyVolumeType(t *pb.ShareType, zone string, request *pb.CreateShareReques
 	if !resource.TypeAllowsZone(t, zone) {
 		return rest.BadRequest("availability zone %.60q: the volume type does not allow it", zone)
 	}
+	request.PreferredProtocol = string(resource.VolumeProtocolOf(t))
 	// Cinder has no route that adds a replica. A synchronous type has its own default.
 	if needsStandby(t) {
 		request.Replicas = 2

@@ -120,7 +120,6 @@ func (body volumeRequest) toCreateRequest(r *rest.Request) (t *pb.ShareType, req
 		RandomId: true, // gophercloud, and so Terraform, rejects a UUIDv7 in a scheduler hint.
 		Project:  r.Caller.Project, Name: resource.NewName(cairn.KindVolume, *body.initialName()), DisplayName: body.initialName(),
 		Description: body.initialDescription(), Metadata: body.Metadata, Format: string(cairn.FormatBlock), Group: cmp.Or(body.GroupID, body.ConsistencyGroupID),
-		PreferredProtocol: string(resource.PreferredVolumeProtocol),
 	}
 	if request.GetGroup() != "" {
 		if _, err := groups.Get(r, request.GetGroup()); err != nil {

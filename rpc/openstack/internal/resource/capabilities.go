@@ -144,9 +144,23 @@ const PreferredVolumeProtocol = cairn.ProtocolISCSI
 // protocolNames returns the protocols of a format, the preferred one first, with OpenStack's names.
 func protocolNames(format cairn.Format) (protocols []cairn.Protocol, names []string) {
 	if format == cairn.FormatBlock {
-		return []cairn.Protocol{PreferredVolumeProtocol, cairn.ProtocolNBD}, []string{"iSCSI", "nbd"}
+		return []cairn.Protocol{PreferredVolumeProtocol, cairn.ProtocolISER, cairn.ProtocolNBD}, []string{"iSCSI", "iSER", "nbd"}
 	}
 	return []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}, []string{"NFS", "CIFS", "WEBDAV"}
+}
+
+// VolumeProtocolOf returns the first protocol that the extra spec storage_protocol of a volume type
+// allows, or else PreferredVolumeProtocol.
+func VolumeProtocolOf(t *pb.ShareType) cairn.Protocol {
+	protocols, names := protocolNames(cairn.FormatBlock)
+	specs := ExtraSpecs(t)
+	for _, key := range []string{"storage_protocol", "capabilities:storage_protocol"} {
+		q, _ := parseRequirement(key, specs[key])
+		if i := slices.IndexFunc(names, func(name string) bool { return q.matches(name) }); i >= 0 {
+			return protocols[i]
+		}
+	}
+	return PreferredVolumeProtocol
 }
 
 // servesProtocol reports whether a pool serves the protocol for any type.
@@ -172,7 +186,7 @@ func protocolCapability(format cairn.Format) capability {
 	return capability{value, func(q requirement) string {
 		var conditions []string
 		for _, subset := range subsetsOf(names) {
-			if !q.matches(strings.Join(subset, "_")) {
+			if !q.matches(strings.Join(subset, "_")) || format == cairn.FormatBlock && len(subset) > 1 {
 				continue
 			}
 			var parts []string
