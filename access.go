@@ -48,6 +48,8 @@ type AccessRule struct {
 	HasHome bool `json:",omitempty" since:"11"`
 	// Groups lists the groups of a login's user. It is set only in the rules that an exporter gets.
 	Groups []string `json:",omitempty" since:"11"`
+	// LUN is the number at which a host sees the volume, for protocols with Traits.PortNames.
+	LUN uint32 `json:",omitempty" since:"11"`
 }
 
 // FullLevel returns the level with which the rule was requested.

@@ -22,6 +22,7 @@ const (
 	ProtocolNBD    Protocol = "nbd"
 	ProtocolISCSI  Protocol = "iscsi"
 	ProtocolISER   Protocol = "iser"
+	ProtocolFC     Protocol = "fc"
 )
 
 // Traits describes how a protocol behaves. Test a trait instead of comparing protocol names. Only
@@ -58,6 +59,9 @@ type Traits struct {
 	Versions bool
 	// Initiators is true if hosts are also identified by their iSCSI initiator name.
 	Initiators bool
+	// PortNames is true if that name is instead a list of Fibre Channel ports, at which the attachment
+	// has a LUN. Such a host cannot be paused, and only its operating system can connect it.
+	PortNames bool
 	// Forwarded is true if hosts reach any volume through the server of any node.
 	Forwarded bool
 	// Pins is true if a host reconnects only to the address at which it has logged in. Without a
@@ -94,6 +98,8 @@ func (p Protocol) Traits() Traits {
 		}
 	case ProtocolISCSI:
 		return Traits{Title: "iSCSI", Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
+	case ProtocolFC:
+		return Traits{Title: "Fibre Channel", Format: FormatBlock, Since: 11, BypassesFilter: true, Initiators: true, PortNames: true, Pins: true, ExportsWholeDevice: true}
 	case ProtocolISER:
 		return Traits{Title: "iSER", Format: FormatBlock, Since: 11, BypassesFilter: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
 	}
@@ -104,7 +110,7 @@ func (p Protocol) Traits() Traits {
 // default.
 func Protocols(format Format) []Protocol {
 	if format == FormatBlock {
-		return []Protocol{ProtocolNBD, ProtocolISCSI, ProtocolISER}
+		return []Protocol{ProtocolNBD, ProtocolISCSI, ProtocolISER, ProtocolFC}
 	}
 	return []Protocol{ProtocolWebDAV, ProtocolNFS, ProtocolSMB}
 }

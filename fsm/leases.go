@@ -66,6 +66,8 @@ func (l *Lease) startTask(tx *Tx, s *cairn.Share, task cairn.Task, level cairn.A
 	switch {
 	case !s.IsVolume():
 		return wrapf(cairn.ErrInvalid, "%s: is not a volume", s.Ref())
+	case s.Protocol.Traits().PortNames:
+		return wrapf(cairn.ErrNotSupported, "%s: qemu-img cannot copy images over Fibre Channel; use a volume with another protocol for that, and clone one from the other", s.Ref())
 	case l.Duration <= 0 || tx.TaskByID(l.Task) != nil:
 		return wrapf(cairn.ErrInvalid, "task %s: needs a new identifier and a lease", l.Task)
 	}

@@ -32,13 +32,16 @@ func (v *View) CheckCanLeaveNode(s *cairn.Share) error {
 	if len(hosts) == 0 {
 		return nil
 	}
+	if traits := s.Protocol.Traits(); traits.BypassesFilter {
+		return wrapf(cairn.ErrPrecondition, "%s: host %s cannot follow it to another node over %s; detach it first", s.Ref(), hosts[0], traits.Title)
+	}
 	return wrapf(cairn.ErrPrecondition, "%s: host %s cannot follow it to another node, because it was attached without a service address; detach it first", s.Ref(), hosts[0])
 }
 
 // checkHostsCanFollow returns an error if serving the share from that node would disconnect a host.
 func (v *View) checkHostsCanFollow(s *cairn.Share, to cairn.NodeID) error {
 	if !v.hasVersion(VolumeUseVersion) || v.Replica(s.Active).Node == to {
-		return nil
+		return v.checkHostsCanPause(s, "a change of its pool")
 	}
 	return v.CheckCanLeaveNode(s)
 }

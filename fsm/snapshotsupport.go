@@ -35,6 +35,9 @@ func (v *View) CheckCanQuiesce(s *cairn.Share) error {
 	if s.IsOnVolume || CanSnapshotWhileServed(pool, s.Protocol) {
 		return nil
 	}
+	if s.Protocol.Traits().PortNames {
+		return v.checkHostsCanPause(s, "a snapshot on a pool with driver "+pool.Driver)
+	}
 	reject := func(advice string) error {
 		return wrapf(cairn.ErrNotSupported, "%s: pool %s with driver %s cannot create snapshots while clients of %s write; %s",
 			s.Ref(), v.poolLabel(pool), pool.Driver, s.Protocol, advice)

@@ -263,6 +263,9 @@ func (tx *Tx) grantRule(to ruleTarget, old, rule *cairn.AccessRule) (id cairn.Ru
 	}
 	if old == nil {
 		row.CreatedAt = tx.meta.At
+		if err := tx.assignLUN(to, &row); err != nil {
+			return "", false, err
+		}
 	}
 	tx.queueRuleChange(to, &row, cairn.RuleQueuedToApply)
 	tx.emitAccessEvent("access.allowed", to, row.Kind, row.Who, row.FullLevel(), to.ref())

@@ -153,6 +153,9 @@ func (c *CreateGroupSnapshot) apply(tx *Tx) (string, error) {
 		if node := tx.Node(tx.Replica(share.Active).Node); node.State != cairn.NodeUp {
 			return "", wrapf(cairn.ErrPrecondition, "%s: node %s, which has it, is %s", share.Ref(), node.Name, node.State)
 		}
+		if err := tx.checkHostsCanPause(share, "a group snapshot"); err != nil {
+			return "", err
+		}
 		one := CreateSnapshot{cairn.Snapshot{
 			ID: m.Snapshot, Share: m.Share, Name: row.Name, DisplayName: row.DisplayName, Description: row.Description, Metadata: row.Metadata, GroupSnapshot: row.ID,
 			LockedFor: row.LockedFor,

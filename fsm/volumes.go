@@ -87,6 +87,8 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 	case !to.share.Protocol.Traits().Initiators:
 		r.Initiator = ""
 		return nil
+	case to.share.Protocol.Traits().PortNames:
+		return normalizePortNames(to, r)
 	case r.Initiator == "":
 		return wrapf(cairn.ErrInvalid, "%s: is served over %s; name the initiator of host %s, which is in /etc/iscsi/initiatorname.iscsi there", to.ref(), to.share.Protocol, r.Who)
 	}
@@ -100,7 +102,8 @@ func (tx *Tx) checkInitiatorConflicts(to ruleTarget, rule *cairn.AccessRule) err
 		switch {
 		case other.Who == rule.Who && other.Initiator != rule.Initiator:
 			return wrapf(cairn.ErrExists, "%s: is attached to host %s with initiator %s; to change it, detach the volume first", to.ref(), other.Who, other.Initiator)
-		case other.Who != rule.Who && tx.isSameInitiator(other.Initiator, rule.Initiator) && rule.Initiator != "":
+		case other.Who != rule.Who && tx.isSameInitiator(other.Initiator, rule.Initiator) && rule.Initiator != "",
+			other.Who != rule.Who && other.LUN != 0 && hasCommonPort(other.Initiator, rule.Initiator):
 			return wrapf(cairn.ErrExists, "%s: is attached to host %s with the same initiator, %s; each host needs its own", to.ref(), other.Who, other.Initiator)
 		}
 	}

@@ -102,7 +102,7 @@ func TestVolumeRestrictions(t *testing.T) {
 }
 
 func TestUnfencedProtocolsRejectTypesThatNeedFence(t *testing.T) {
-	for _, protocol := range []string{"iser"} {
+	for _, protocol := range []string{"iser", "fc"} {
 		setup := "pools n3 fast:100GiB slow:100GiB san:100GiB fabric:100GiB:proto~" + protocol + ":with~live_snapshot:with~fence;" +
 			"create-type auto format=block replication=dr failover=auto; create-type checked format=block replication=sync;"
 		create := func(kind string) string {

@@ -113,7 +113,7 @@ func isSameExport(a, b drivers.ExportSpec) bool {
 }
 
 func isSameRule(a, b cairn.AccessRule) bool {
-	return a.ID == b.ID && a.Kind == b.Kind && a.Who == b.Who && a.Initiator == b.Initiator && a.UID == b.UID && a.Level == b.Level && a.IsIncoming() == b.IsIncoming() &&
+	return a.ID == b.ID && a.Kind == b.Kind && a.Who == b.Who && a.Initiator == b.Initiator && a.LUN == b.LUN && a.UID == b.UID && a.Level == b.Level && a.IsIncoming() == b.IsIncoming() &&
 		a.Account == b.Account && a.NTHash == b.NTHash && a.IsSuspended == b.IsSuspended &&
 		bytes.Equal(a.Secret.Salt, b.Secret.Salt) && bytes.Equal(a.Secret.Hash, b.Secret.Hash) &&
 		a.IsAdmin == b.IsAdmin && a.HasHome == b.HasHome && slices.Equal(a.Groups, b.Groups)

@@ -108,7 +108,8 @@ export const actions = defineActions('share', {
     title: on => `Attach ${on.name} to a host`,
     fields: on => [
       nameField('Host', { name: 'host' }),
-      on.protocol === 'iscsi' && { name: 'initiator', label: 'Initiator', required: true, hint: 'from /etc/iscsi/initiatorname.iscsi on the host' },
+      ['iscsi', 'iser'].includes(on.protocol) && { name: 'initiator', label: 'Initiator', required: true, hint: 'from /etc/iscsi/initiatorname.iscsi on the host' },
+      on.protocol === 'fc' && { name: 'initiator', label: 'Ports', required: true, hint: 'from /sys/class/fc_host/*/port_name on the host, with commas' },
       { name: 'readOnly', type: 'checkbox', label: 'Read-only' },
     ],
     request: (on, { host, initiator, readOnly }) => ({ volume: on.id, host, initiator, level: readOnly ? 'ro' : 'rw' }),

@@ -5,12 +5,15 @@ package lab_test
 import (
 	"context"
 	"os"
+	"path"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/deploy/lab/netlab"
+	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
 // newFabricOperator starts one server with OpenStack's APIs and the further sections.
@@ -99,4 +102,64 @@ func TestLabVolumeISER(t *testing.T) {
 	o.runCLI("volume", "detach", "copy", "--here")
 
 	o.checkOSBrickData(o.runOSBrick("iSER"))
+}
+
+// TestLabVolumeFibreChannel uses volumes over FCoE, with the command line and with os-brick.
+func TestLabVolumeFibreChannel(t *testing.T) {
+	const target = "2000020000000f00"
+	startInitiator(t) // os-brick asks for its name.
+	o := newFabricOperator(t, "")
+	var ports []netlab.FCPort
+	o.enableWhenReady("no port that can be a target", func() { ports = netlab.FCoE(t, 2) }, "fc", "ports="+target+",21:00:00:24:ff:31:4c:48")
+	host := ports[1]
+	attach := func(volume string) (device string) {
+		url := strings.TrimSpace(o.runCLI("volume", "attach", volume, "--host", "web1", "--initiator", "0x"+host.Name))
+		assertContains(t, url, "fc://"+target+"/")
+		lun, err := strconv.ParseUint(path.Base(url), 10, 8)
+		mustSucceed(t, err)
+		mustSucceed(t, local.Await(t.Context(), "the disk", func(context.Context) (bool, error) {
+			host.Scan(t, uint32(lun))
+			found, err := filepath.Glob(host.DiskPattern(uint32(lun)))
+			if len(found) > 0 {
+				device = "/dev/" + filepath.Base(found[0])
+			}
+			return device != "", err
+		}))
+		runCommand(t, "udevadm", "settle")
+		return device
+	}
+	removeDisk := func(device string) { writeFile(t, "/sys/block/"+filepath.Base(device)+"/device/delete", "1") }
+	o.expectRejection("neither --here nor --format", "volume", "attach", "db", "--here")
+	o.expectRejection("cannot copy images", "volume", "export", "db", filepath.Join(t.TempDir(), "db.raw"))
+
+	// A host that joins the fabric before its first attachment must log in again.
+	ports[0].Enable(t)
+	host.Enable(t)
+	o.runCLI("volume", "attach", "db", "--host", "web1", "--initiator", host.Name)
+	host.LogInAgain(t)
+	device := attach("db")
+	files, server := o.writeThroughRestartAndExtension(device), o.cluster.Servers()[0]
+	files.writeFilesDuring("a clean restart", func() error {
+		if err := server.Stop(t.Context()); err != nil {
+			return err
+		}
+		return o.cluster.Revive(t.Context(), server)
+	})
+	o.expectRejection("needs a pause", "snapshot", "create", "volume/db", "monday")
+	runCommand(t, "umount", files.dir)
+	o.runCLI("volume", "detach", "db", "--host", "web1")
+	if _, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "dd", Args: []string{"if=/dev/zero", "of=" + device, "bs=4k", "count=1", "oflag=direct"}}); err == nil {
+		t.Error("a detached host can write")
+	}
+	removeDisk(device)
+
+	o.runCLI("snapshot", "create", "volume/db", "monday")
+	o.runCLI("volume", "create", "copy", "--from", "db")
+	device = attach("copy")
+	files.remountAndVerify(device)
+	runCommand(t, "umount", files.dir)
+	removeDisk(device)
+
+	o.runCLI("volume", "create", "written", "--from", o.runOSBrick("FC"), "--proto", "nbd")
+	o.checkOSBrickData("written")
 }

@@ -31,6 +31,8 @@ type TargetConfig struct {
 	DeviceSectorSize int64
 	// FileID identifies the inode or device at Root. It changes when a revert replaces the disk.
 	FileID string
+	// Replica is the replica that has the disk.
+	Replica cairn.ReplicaID
 	// Epoch is the epoch of the replica's role. All sessions are closed when it changes.
 	Epoch uint64
 	// IsMirrored is set if Root is a Device, and CanZero if that can zero a range.
@@ -212,7 +214,7 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		wanted := make([]TargetConfig, len(targets))
 		for i, target := range targets {
 			wanted[i] = TargetConfig{
-				Target: target, Disk: DiskOf(spec), Root: blockvolume.TargetPath(spec), FileID: disk.fileID, Epoch: spec.Epoch,
+				Target: target, Disk: DiskOf(spec), Root: blockvolume.TargetPath(spec), FileID: disk.fileID, Replica: spec.ID.Replica, Epoch: spec.Epoch,
 				Size: disk.size, SectorSize: spec.SectorSize, DeviceSectorSize: disk.deviceSectorSize,
 			}
 		}

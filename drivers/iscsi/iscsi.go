@@ -42,6 +42,9 @@ type Target struct {
 type Host struct {
 	Initiator string
 	CHAP      cairn.CHAP
+	// Over Fibre Channel, each host has its own LUN and level, and no password.
+	LUN      uint32
+	ReadOnly bool
 }
 
 // Secrets returns the secret of an attachment.

@@ -29,7 +29,7 @@ type Connector struct {
 	WithTarget func(ctx context.Context, a *pb.Attachment, ca *x509.CertPool, use func(Target) error) error
 }
 
-// All returns the connectors of all block protocols.
+// All returns the connectors of all block protocols, except those with Traits.PortNames.
 func All() []Connector {
 	return []Connector{
 		{Protocol: cairn.ProtocolNBD, IsRelayed: true, QEMU: nbdForQEMU, Libvirt: nbdForLibvirt, WithTarget: withNBDTarget},
@@ -43,6 +43,9 @@ func All() []Connector {
 func For(a *pb.Attachment) (Connector, error) {
 	if a.GetConnection() == nil {
 		return Connector{}, fmt.Errorf("attachment %s: is not served yet; try again when it is active: %w", a.GetId(), cairn.ErrPrecondition)
+	}
+	if len(a.GetConnection().GetData().GetTargetWwn()) > 0 {
+		return Connector{}, fmt.Errorf("attachment %s: is served over Fibre Channel; scan for its LUN on the host: %w", a.GetId(), cairn.ErrNotSupported)
 	}
 	protocol := cairn.Protocol(a.GetConnection().GetDriverVolumeType())
 	for _, c := range All() {

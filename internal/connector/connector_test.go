@@ -9,6 +9,9 @@ import (
 
 func TestEveryBlockProtocolHasCompleteConnector(t *testing.T) {
 	for _, protocol := range cairn.Protocols(cairn.FormatBlock) {
+		if protocol.Traits().PortNames {
+			continue
+		}
 		c, err := For(&pb.Attachment{Connection: &pb.Connection{DriverVolumeType: string(protocol)}})
 		if err != nil || c.IsRelayed == (c.Initiator != nil) || c.QEMU == nil || c.Libvirt == nil || c.WithTarget == nil {
 			t.Errorf("connector of %s: %+v, %v", protocol, c, err)

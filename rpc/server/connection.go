@@ -72,6 +72,7 @@ func connectionFormats() map[cairn.Protocol]connectionFormat {
 	return map[cairn.Protocol]connectionFormat{
 		cairn.ProtocolNBD:   {(*connection).nbdURL, (*connection).addNBDData},
 		cairn.ProtocolISCSI: {(*connection).iscsiURL, (*connection).addISCSIData},
+		cairn.ProtocolFC:    {(*connection).fcURL, (*connection).addFCData},
 		cairn.ProtocolISER:  {(*connection).iscsiURL, (*connection).addISCSIData},
 	}
 }
@@ -87,7 +88,11 @@ func (c *connection) render(protocol cairn.Protocol) (urls []string, _ *pb.Conne
 		urls, data.TargetPortals = append(urls, format.url(c, at)), append(data.TargetPortals, at.Host)
 	}
 	format.addData(c, data)
-	return urls, &pb.Connection{DriverVolumeType: string(protocol), Data: data}, nil
+	kind := string(protocol)
+	if protocol == cairn.ProtocolFC {
+		kind = "fibre_channel"
+	}
+	return urls, &pb.Connection{DriverVolumeType: kind, Data: data}, nil
 }
 
 func (c *connection) nbdURL(at *url.URL) string { return at.String() + "/" + c.secret }
@@ -113,4 +118,11 @@ func (c *connection) addISCSIData(data *pb.ConnectionData) {
 	data.TargetDiscovered, data.TargetIqn, data.TargetLun = proto.Bool(false), &data.TargetIqns[0], &data.TargetLuns[0]
 	data.AuthMethod, data.AuthUsername, data.AuthPassword = proto.String("CHAP"), &chap.User, &chap.Password
 	data.TargetAuthUsername, data.TargetAuthPassword = &chap.TargetUser, &chap.TargetPassword
+}
+
+func (c *connection) fcURL(at *url.URL) string { return fmt.Sprintf("%s/%d", at, c.rule.LUN) }
+
+func (c *connection) addFCData(data *pb.ConnectionData) {
+	data.TargetWwn, data.TargetPortal, data.TargetPortals = data.GetTargetPortals(), "", nil
+	data.InitiatorWwn, data.TargetLun, data.TargetDiscovered = strings.Split(c.rule.Initiator, ","), new(int32(c.rule.LUN)), new(true)
 }

@@ -182,7 +182,9 @@ func (c *creation) typeNotes(out outcome, share *pb.Share) []string {
 		return nil
 	}
 	note := fmt.Sprintf("warning: pool %s cannot take its snapshots over %s", poolName(v, pool.ID), protocol)
-	if fsm.CanServe(pool, cairn.BuiltInType(cairn.LocalShareType), protocol) {
+	if protocol.Traits().PortNames {
+		note += " while it is attached"
+	} else if fsm.CanServe(pool, cairn.BuiltInType(cairn.LocalShareType), protocol) {
 		note += fmt.Sprintf("; to get them, change its type to %s, which needs at least %s", cairn.LocalShareType, cairn.FormatSize(cairn.MinVolumeShareSize))
 	}
 	return []string{note}

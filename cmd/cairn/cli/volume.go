@@ -107,6 +107,9 @@ func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string,
 	if explicit != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
 		return explicit, nil
 	}
+	if cairn.Protocol(volume.GetProtocol()).Traits().PortNames {
+		return "", usagef("%s: is served over Fibre Channel; name the ports of host %s with --initiator PORT,PORT: they are in /sys/class/fc_host/*/port_name there", shareRef(volume), host)
+	}
 	if own, err := a.Hostname(); err != nil || own != host {
 		return "", usagef("%s: is served over %s; name the initiator of host %s with --initiator: it is in /etc/iscsi/initiatorname.iscsi there", shareRef(volume), volume.GetProtocol(), host)
 	}
@@ -171,6 +174,9 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err != nil {
 				return err
 			}
+			if cairn.Protocol(found.GetShare().GetProtocol()).Traits().PortNames && (target.isHere || format.name != attachAsURL) {
+				return usagef("%s: is served over Fibre Channel, which has neither --here nor --format; attach it with --initiator, and scan for its LUN on the host", shareRef(found.GetShare()))
+			}
 			initiatorName, err := a.resolveInitiator(found.GetShare(), name, initiator)
 			if err != nil {
 				return err
@@ -194,7 +200,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	target.addFlags(cmd, "connect it as a block device on this machine and print the device path")
 	cmd.Flags().BoolVar(&isIncoming, "incoming", false, "attach it beside another host, which this machine's first write detaches")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
-	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host, for volumes over iSCSI (default: this machine's)")
+	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host (default: this machine's), or its Fibre Channel ports, separated by commas")
 	format.addFlags(cmd)
 	addDiskFlags(cmd, &disk)
 	return cmd

@@ -35,6 +35,10 @@ func blockServers() map[cairn.Protocol]blockServer {
 			clusterKeys: []string{"listen"},
 			section:     func(c *Config) (blockSection, bool) { return c.ISER, c.ISER != nil },
 		},
+		cairn.ProtocolFC: {
+			clusterKeys: []string{"ports"},
+			section:     func(c *Config) (blockSection, bool) { return c.FC, c.FC != nil },
+		},
 	}
 }
 

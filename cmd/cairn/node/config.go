@@ -63,6 +63,7 @@ type ClientsConfig struct {
 	NBD       *NBDConfig       `toml:"nbd"`
 	ISCSI     *ISCSIConfig     `toml:"iscsi"`
 	ISER      *ISERConfig      `toml:"iser"`
+	FC        *FCConfig        `toml:"fc"`
 	Gateway   GatewayConfig    `toml:"gateway"`
 	Metrics   MetricsConfig    `toml:"metrics"`
 	OpenStack *OpenStackConfig `toml:"openstack"`

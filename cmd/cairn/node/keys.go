@@ -188,6 +188,9 @@ func optionalSectionDocs() []section {
 		{header: "[iser]", description: "Serve volumes over iSER, with the kernel's target. iSER is disabled without this section.", keys: []key{
 			{name: "listen", format: "a list of addresses", defaultValue: fmt.Sprintf(`["0.0.0.0:%d"]`, iserPort), description: "IP addresses of RDMA adapters, with one port that is not that of iSCSI. A wildcard stands for the first address of each adapter."},
 		}},
+		{header: "[fc]", description: "Serve volumes over Fibre Channel, with the kernel's target. Fibre Channel is disabled without this section.", keys: []key{
+			{name: "ports", format: "a list of port names", example: `["21:00:00:24:ff:31:4c:48"]`, description: "The ports (WWPNs) that become targets. Those of other machines are ignored. Default: all that can."},
+		}},
 		{header: "[https]", description: "Public URL, certificate and TLS version of the `http` port.", keys: []key{
 			{name: "url", example: `"https://files.example.com"`, description: "Base URL of shares that is published to clients, such as that of a load balancer. Default: the address of `http`."},
 			{name: "names", format: "a list of names", example: `["files.example.com"]`, description: "Additional names and IP addresses for the node's certificate. The host of `url` is always included."},

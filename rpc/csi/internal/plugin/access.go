@@ -62,7 +62,8 @@ func (a Access) IsReader() bool { return a.IsReadOnly && !a.IsBlock }
 
 // Check returns an error if a share or volume with that protocol cannot be used in this way.
 func (a Access) Check(protocol cairn.Protocol) error {
-	isVolume, forVolumes := protocol.Traits().Format == cairn.FormatBlock, cairn.JoinProtocols(cairn.Protocols(cairn.FormatBlock))
+	usable := slices.DeleteFunc(cairn.Protocols(cairn.FormatBlock), func(p cairn.Protocol) bool { return p.Traits().PortNames })
+	isVolume, forVolumes := slices.Contains(usable, protocol), cairn.JoinProtocols(usable)
 	fileSystems := map[cairn.Protocol][]string{cairn.ProtocolNFS: {"nfs", "nfs4"}, cairn.ProtocolSMB: {"cifs", "smb"}}[protocol]
 	if isVolume {
 		fileSystems = []string{Ext4, XFS}

@@ -2,6 +2,7 @@ package cinder
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"net/http"
 	"slices"
@@ -141,6 +142,21 @@ type connector struct {
 	Host       string `json:"host"`
 	Initiator  string `json:"initiator"`
 	Mountpoint string `json:"mountpoint"`
+	// WWPNs is decoded only for Fibre Channel, so that no value is an error for other volumes.
+	WWPNs *json.RawMessage `json:"wwpns"`
+}
+
+// initiatorFor returns the name by which the volume's protocol knows the host.
+func (c connector) initiatorFor(r *rest.Request, id string) (string, error) {
+	volume, err := findVolume(r, id)
+	if err != nil || !cairn.Protocol(volume.GetProtocol()).Traits().PortNames {
+		return c.Initiator, err
+	}
+	var ports []string
+	if c.WWPNs == nil || json.Unmarshal(*c.WWPNs, &ports) != nil || len(ports) == 0 {
+		return "", rest.BadRequest("connector: want a list in wwpns, because volume %s is served over Fibre Channel", id)
+	}
+	return strings.Join(ports, ","), nil
 }
 
 // hostName returns the name of the host in Cairn, which allows fewer characters.
@@ -165,8 +181,12 @@ func (a *attachment) connect(r *rest.Request, c connector) (*pb.Connection, erro
 	if err := c.check(); err != nil {
 		return nil, err
 	}
+	initiator, err := c.initiatorFor(r, a.volume)
+	if err != nil {
+		return nil, err
+	}
 	before, host := a.attachmentRecord, c.hostName()
-	err := a.update(r, func(record *attachmentRecord) error {
+	err = a.update(r, func(record *attachmentRecord) error {
 		if record.Host != "" && record.Host != host {
 			return rest.BadRequest("attachment %s: is connected to another host; create another attachment for this one", a.id)
 		}
@@ -179,7 +199,7 @@ func (a *attachment) connect(r *rest.Request, c connector) (*pb.Connection, erro
 		return nil, err
 	}
 	if err = a.waitUntilHostIsShareable(r); err == nil {
-		_, err = r.Volumes.AttachVolume(r.Context(), &pb.AttachVolumeRequest{Volume: a.volume, Host: host, Level: a.Mode, Initiator: c.Initiator, Consumer: a.Instance})
+		_, err = r.Volumes.AttachVolume(r.Context(), &pb.AttachVolumeRequest{Volume: a.volume, Host: host, Level: a.Mode, Initiator: initiator, Consumer: a.Instance})
 	}
 	if err != nil {
 		// Only a rejection proves that the host has no access.

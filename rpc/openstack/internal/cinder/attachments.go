@@ -72,6 +72,16 @@ func connectionData(d *pb.ConnectionData) rest.Object {
 	if len(d.GetQosSpecs()) > 0 {
 		data["qos_specs"] = d.GetQosSpecs()
 	}
+	if targets := d.GetTargetWwn(); len(targets) > 0 {
+		paths := rest.Object{}
+		for _, port := range d.GetInitiatorWwn() {
+			paths[port] = targets
+		}
+		data["target_discovered"], data["target_wwn"], data["target_lun"], data["initiator_target_map"] = d.GetTargetDiscovered(), targets, d.GetTargetLun(), paths
+		delete(data, "target_portal")
+		delete(data, "target_portals")
+		return data
+	}
 	if d.TargetIqn == nil {
 		data["export_name"], data["tls"] = d.GetExportName(), d.GetTls()
 		return data

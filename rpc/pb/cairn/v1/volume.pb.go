@@ -40,7 +40,7 @@ type Attachment struct {
 	// The URLs that the host connects to. They contain the attachment's secret, and are returned only
 	// to callers who may attach the volume. Empty while the volume is not served.
 	Urls []string `protobuf:"bytes,7,rep,name=urls,proto3" json:"urls,omitempty"`
-	// iSCSI initiator name of the host, for volumes that are served over iSCSI.
+	// iSCSI initiator name of the host, or its Fibre Channel ports. Empty for other protocols.
 	Initiator string `protobuf:"bytes,8,opt,name=initiator,proto3" json:"initiator,omitempty"`
 	// Connection parameters for the host. They contain the attachment's secret, and are returned only
 	// to callers who may attach the volume. Unset while the volume is not served.
@@ -252,7 +252,7 @@ type ConnectionData struct {
 	TargetDiscovered *bool `protobuf:"varint,6,opt,name=target_discovered,proto3,oneof" json:"target_discovered,omitempty"`
 	// iSCSI: name of the target.
 	TargetIqn *string `protobuf:"bytes,7,opt,name=target_iqn,proto3,oneof" json:"target_iqn,omitempty"`
-	// iSCSI: LUN of the volume.
+	// iSCSI and Fibre Channel: LUN of the volume.
 	TargetLun *int32 `protobuf:"varint,8,opt,name=target_lun,proto3,oneof" json:"target_lun,omitempty"`
 	// All addresses of the server, for multipath.
 	TargetPortals []string `protobuf:"bytes,9,rep,name=target_portals,proto3" json:"target_portals,omitempty"`
@@ -276,7 +276,11 @@ type ConnectionData struct {
 	Tls *bool `protobuf:"varint,18,opt,name=tls,proto3,oneof" json:"tls,omitempty"`
 	// Limits that the host must enforce, such as total_iops_sec, if the volume's type specifies
 	// consumer=front-end.
-	QosSpecs      map[string]string `protobuf:"bytes,19,rep,name=qos_specs,proto3" json:"qos_specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	QosSpecs map[string]string `protobuf:"bytes,19,rep,name=qos_specs,proto3" json:"qos_specs,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
+	// Fibre Channel: the ports (WWPNs) of the server.
+	TargetWwn []string `protobuf:"bytes,30,rep,name=target_wwn,proto3" json:"target_wwn,omitempty"`
+	// Fibre Channel: the ports of the host. Each sees the volume at every port of the server.
+	InitiatorWwn  []string `protobuf:"bytes,31,rep,name=initiator_wwn,proto3" json:"initiator_wwn,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -444,6 +448,20 @@ func (x *ConnectionData) GetQosSpecs() map[string]string {
 	return nil
 }
 
+func (x *ConnectionData) GetTargetWwn() []string {
+	if x != nil {
+		return x.TargetWwn
+	}
+	return nil
+}
+
+func (x *ConnectionData) GetInitiatorWwn() []string {
+	if x != nil {
+		return x.InitiatorWwn
+	}
+	return nil
+}
+
 // AttachVolumeRequest names a volume and a host.
 type AttachVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -457,7 +475,8 @@ type AttachVolumeRequest struct {
 	Host string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
 	// rw or ro; empty means rw.
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
-	// iSCSI initiator name of the host. It is required for iSCSI volumes, and ignored for others.
+	// iSCSI initiator name of the host, which iSCSI and iSER require. Fibre Channel requires its ports
+	// (WWPNs), separated by commas.
 	Initiator string `protobuf:"bytes,6,opt,name=initiator,proto3" json:"initiator,omitempty"`
 	// What uses the volume on the host, such as the ID of a virtual machine. It has the form of a
 	// name. Hosts that name the same consumer can be attached together even without multiattach, as a
@@ -2142,7 +2161,7 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
-	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\x88\b\n" +
+	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\xce\b\n" +
 	"\x0eConnectionData\x12\x1c\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\tvolume_id\x12 \n" +
 	"\vaccess_mode\x18\x02 \x01(\tR\vaccess_mode\x12\x18\n" +
@@ -2167,7 +2186,11 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x14target_auth_password\x18\x10 \x01(\tB\x03\x80\x01\x01H\aR\x14target_auth_password\x88\x01\x01\x12*\n" +
 	"\vexport_name\x18\x11 \x01(\tB\x03\x80\x01\x01H\bR\vexport_name\x88\x01\x01\x12\x15\n" +
 	"\x03tls\x18\x12 \x01(\bH\tR\x03tls\x88\x01\x01\x12D\n" +
-	"\tqos_specs\x18\x13 \x03(\v2&.cairn.v1.ConnectionData.QosSpecsEntryR\tqos_specs\x1a;\n" +
+	"\tqos_specs\x18\x13 \x03(\v2&.cairn.v1.ConnectionData.QosSpecsEntryR\tqos_specs\x12\x1e\n" +
+	"\n" +
+	"target_wwn\x18\x1e \x03(\tR\n" +
+	"target_wwn\x12$\n" +
+	"\rinitiator_wwn\x18\x1f \x03(\tR\rinitiator_wwn\x1a;\n" +
 	"\rQosSpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x14\n" +
