@@ -50,6 +50,11 @@ type AccessRule struct {
 	Groups []string `json:",omitempty" since:"11"`
 	// LUN is the number at which a host sees the volume, for protocols with Traits.PortNames.
 	LUN uint32 `json:",omitempty" since:"11"`
+	// Network is the CIDR from which a multipath host connects without authenticating, or "".
+	Network string `json:",omitempty" since:"11"`
+	// Portals are the addresses that a multipath host was given. There are none if it follows the
+	// volume's portals by itself.
+	Portals []string `json:",omitempty" since:"11"`
 }
 
 // FullLevel returns the level with which the rule was requested.

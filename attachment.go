@@ -27,7 +27,9 @@ type FencedHost struct {
 	Initiator      string
 	Consumer       string
 	HasNodeAddress bool
-	Since          int64 // when it was fenced, in Unix nanoseconds
+	Since          int64    // when it was fenced, in Unix nanoseconds
+	Network        string   `json:",omitempty" since:"11"`
+	Portals        []string `json:",omitempty" since:"11"`
 }
 
 // deriveKey returns the HMAC-SHA256 of purpose and input under key.

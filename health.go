@@ -86,6 +86,7 @@ const (
 	ReasonNotRestored      Reason = "not_restored"
 	ReasonUnconfirmed      Reason = "restore_unconfirmed"
 	ReasonNoAddress        Reason = "no_service_address"
+	ReasonNoPath           Reason = "no_path"
 	ReasonDataLost         Reason = "data_lost"
 	ReasonSnapshotDamaged  Reason = "snapshot_damaged"
 	ReasonOrphanedReplica  Reason = "orphaned_replica"

@@ -117,6 +117,7 @@ var layers = map[string][]string{
 	"internal/block/volume":                       {"", "drivers", "internal/block"},
 	"drivers/nbd":                                 {"", "drivers", "internal/block", "internal/socket", "internal/tlsbatch"},
 	"internal/block/export":                       {"", "drivers", "internal/block", "internal/connlimit", "internal/iostat"},
+	"internal/nvme":                               {"", "drivers", "internal/block/export", "internal/nvme", "internal/socket"},
 	"internal/connlimit":                          {""},
 	"internal/iostat":                             {"", "drivers/mounts", "history"},
 	"internal/rawnet":                             {},

@@ -48,6 +48,8 @@ type Node struct {
 	// RecoveryKey is the public part of the key that opens the node's data directory. It is empty
 	// until the node has reported that it is locked.
 	RecoveryKey string `json:",omitzero" since:"11"`
+	// Portal is the IP address and port at which multipath hosts have last been served, or "".
+	Portal string `json:",omitzero" since:"11"`
 }
 
 // NetworkFault lists the peers with which a running node cannot exchange messages.

@@ -23,6 +23,7 @@ const (
 	ProtocolISCSI  Protocol = "iscsi"
 	ProtocolISER   Protocol = "iser"
 	ProtocolFC     Protocol = "fc"
+	ProtocolNVMe   Protocol = "nvme"
 )
 
 // Traits describes how a protocol behaves. Test a trait instead of comparing protocol names. Only
@@ -64,6 +65,9 @@ type Traits struct {
 	PortNames bool
 	// Forwarded is true if hosts reach any volume through the server of any node.
 	Forwarded bool
+	// Multipath is true if a host connects to several nodes, and itself uses the one that serves the
+	// volume. Its initiator name is an NQN.
+	Multipath bool
 	// Pins is true if a host reconnects only to the address at which it has logged in. Without a
 	// service address, it then pins the volume to a node.
 	Pins bool
@@ -96,6 +100,8 @@ func (p Protocol) Traits() Traits {
 			Title: "NBD", Format: FormatBlock, Holds: true, Paced: true, Forwarded: true, ReportsLosses: true, ExportsSnapshots: true,
 			AddressCapability: CapNBDAddress,
 		}
+	case ProtocolNVMe:
+		return Traits{Title: "NVMe/TCP", Format: FormatBlock, Since: 11, Holds: true, Paced: true, Initiators: true, Multipath: true}
 	case ProtocolISCSI:
 		return Traits{Title: "iSCSI", Format: FormatBlock, Gated: true, Disconnects: true, Initiators: true, Pins: true, ExportsWholeDevice: true}
 	case ProtocolFC:
@@ -110,7 +116,7 @@ func (p Protocol) Traits() Traits {
 // default.
 func Protocols(format Format) []Protocol {
 	if format == FormatBlock {
-		return []Protocol{ProtocolNBD, ProtocolISCSI, ProtocolISER, ProtocolFC}
+		return []Protocol{ProtocolNBD, ProtocolISCSI, ProtocolNVMe, ProtocolISER, ProtocolFC}
 	}
 	return []Protocol{ProtocolWebDAV, ProtocolNFS, ProtocolSMB}
 }

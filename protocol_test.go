@@ -32,7 +32,7 @@ func TestOnlyTablesNameBlockProtocols(t *testing.T) {
 		// The protocols that OpenStack has.
 		"rpc/openstack/internal/resource/capabilities.go", "cmd/cairn/internal/takeover/cinder.go",
 		// Implementations of one protocol.
-		"drivers/disk/", "drivers/iscsi/", "drivers/lio/", "drivers/nbd/", "drivers/tgt/", "cmd/cairn/internal/proxmox/",
+		"drivers/disk/", "drivers/iscsi/", "drivers/lio/", "drivers/nbd/", "drivers/tgt/", "internal/nvme/", "cmd/cairn/internal/proxmox/",
 		// Test clients.
 		"bench/", "chaos/", "cmd/cairn/cli/chaos.go", "cmd/cairn-demo/", "deploy/", "internal/testkit/", "systemtest/",
 		"bin/", // It may have the sources of earlier releases.

@@ -297,6 +297,10 @@ func checkNodeMaySendCommand(sender cairn.NodeID, meta fsm.Meta, command fsm.Com
 		subject = c.Node
 	case *fsm.AdvanceMove:
 		subject = c.Node
+	case *fsm.AllowAccess:
+		if c.IsTakeover { // An NVMe target requests it at the first write of an incoming host.
+			subject = sender
+		}
 	default:
 		return fmt.Errorf("node %s: may not send %T: %w", sender, command, cairn.ErrDenied)
 	}

@@ -43,6 +43,7 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.verificationConditions(s)...)
 		all = append(all, v.missedScheduleConditions(s)...)
 		all = append(all, v.addressConditions(s)...)
+		all = append(all, v.pathConditions(s)...)
 		all = append(all, v.resumptionConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
 		all = append(all, v.missingReplicaConditions(s)...)
@@ -317,7 +318,7 @@ func (v *View) Conditions() iter.Seq[cairn.Condition] {
 // possiblyUnhealthyIDs returns the sorted IDs of all shares and groups that may have a health
 // condition.
 func (v *View) possiblyUnhealthyIDs() (ids []string) {
-	ids = append(v.sharesThatMayLackAddress(), v.sharesThatMayMissSchedules()...)
+	ids = slices.Concat(v.sharesThatMayLackAddress(), v.sharesThatMayLackPaths(), v.sharesThatMayMissSchedules())
 	for s := range v.SharesBeingCreated() {
 		ids = append(ids, string(s.ID))
 	}

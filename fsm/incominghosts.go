@@ -18,8 +18,8 @@ func (tx *Tx) orderIncomingHost(to ruleTarget, rule *cairn.AccessRule) error {
 	if !rule.IsIncoming() {
 		return nil
 	}
-	if !to.share.IsVolume() || to.snapshot != nil || !rule.ReplaysWrites {
-		return wrapf(cairn.ErrNotSupported, "%s: only a volume that a relay connects over NBD can have an incoming host", to.ref())
+	if !to.share.IsVolume() || to.snapshot != nil || !rule.ReplaysWrites && !to.share.Protocol.Traits().Multipath {
+		return wrapf(cairn.ErrNotSupported, "%s: only a volume over NVMe, or one that a relay connects over NBD, can have an incoming host", to.ref())
 	}
 	rule.IncomingOrder = 0
 	if tx.Type(to.share.Type).MultiAttach() {

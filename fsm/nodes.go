@@ -82,6 +82,9 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	row.Draining, row.JoinedAt, row.ShareServers = old.Draining, old.JoinedAt, old.ShareServers
 	row.MaintenanceUntil, row.IsRetiring = old.MaintenanceUntil, old.IsRetiring
 	row.Second, row.Paths, row.RecoveryKey = old.Second, old.Paths, old.RecoveryKey
+	if row.Portal == "" { // A node that has just started may not know yet that it can report one.
+		row.Portal = old.Portal
+	}
 	if tx.hasVersion(HealingVersion) {
 		row.RegisteredAt = tx.meta.At
 	}

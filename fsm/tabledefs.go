@@ -160,6 +160,7 @@ const (
 	rulesNotActive        = 4
 	rulesByAccount        = 5
 	groupRulesByProject   = 6
+	rulesByNQN            = 7
 	tasksByProject        = 0
 	tasksByID             = 1
 	tasksByParent         = 2
@@ -289,7 +290,7 @@ func newShareTables() shareTables {
 				return ruleTargetKey(r.Share, r.Snapshot) + string(r.Kind) + "\x00" + r.Who + "\x00"
 			},
 			indexOnlyRulesWithLogin(loginWithoutSuffix), indexOnlyRulesWithLogin(lowercaseLogin), indexOnlyRulesWithLogin(loginUIDIndexKey), ruleIndexKeyUnlessActive,
-			accountIndexKey, groupRuleIndexKey),
+			accountIndexKey, groupRuleIndexKey, nqnIndexKey),
 			taskOwnerKey(func(r *cairn.AccessRule) string { return string(r.Share) }),
 			projectAccounting(func(r *cairn.AccessRule) cairn.ProjectID { return r.Project }, func(r *cairn.AccessRule) int {
 				return len(r.Who) + len(r.Initiator) + len(r.Account) + len(r.NTHash) + pairBytes(r.Metadata) + pairBytes(r.Annotations)

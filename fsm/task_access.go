@@ -384,6 +384,9 @@ func (tx *Tx) grantOrUpdateRule(to ruleTarget, rule *cairn.AccessRule) (cairn.Ru
 		row.Machine, old = rule.Machine, &row
 		putRow(tx, tx.rules, old)
 	}
+	if old != nil {
+		old = tx.updatePortals(old, rule)
+	}
 	if old == nil || old.State.Denied() || old.State == cairn.RuleError || hasSameLevel(old, rule) {
 		return tx.grantRule(to, old, rule)
 	}

@@ -473,6 +473,9 @@ func (v *View) waitsForMove(t *cairn.Task) string {
 	case step == MovePromotes && v.CheckServerAvailable(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
 		return "a free address or slot for a share server on " + v.nameNodesOf(v.Replica(t.Replica))
 	case step == MovePromotes && v.checkHostsCanFollow(v.Share(t.Share), v.Replica(t.Replica).Node) != nil:
+		if node := v.Node(v.Replica(t.Replica).Node); v.HostWithoutPath(t.Share, node) != "" {
+			return "a path from host " + v.HostWithoutPath(t.Share, node) + " to node " + node.Name
+		}
 		return "host " + v.PinningHosts(v.Share(t.Share))[0] + " to be detached"
 	case v.AwaitedSibling(v.Move(t.Share)) != nil:
 		return "the new standbys of the other shares of its share server"

@@ -40,7 +40,7 @@ var verbs = map[string]func(*story, *args) Command{
 		return &RegisterNode{Node: cairn.Node{
 			ID: cairn.NodeID(a.positionalArg(0)), Name: a.takeValue("name", a.positionalArg(0)), Address: a.takeValue("address", a.positionalArg(0)+":7451"),
 			HTTPAddress: a.positionalArg(0) + ":7452", Zone: a.takeValue("zone", ""), CommandVersion: uint32(a.parseSize(a.takeValue("version", "1"))),
-			Incarnation: a.takeInt("incarnation") * second, IsWitness: a.hasFlag("witness"),
+			Incarnation: a.takeInt("incarnation") * second, IsWitness: a.hasFlag("witness"), Portal: a.takeValue("portal", ""),
 		}, Forgot: uint64(a.takeInt("forgot"))}
 	},
 	"duplicate": func(_ *story, a *args) Command {
@@ -460,7 +460,10 @@ func (s *story) buildRule(a *args, share cairn.ShareID, snapshot cairn.SnapshotI
 	}
 	r.Initiator, r.Consumer = a.takeValue("initiator", ""), a.takeValue("consumer", "")
 	r.ReplaysWrites = a.takeValue("replays", "") != ""
-	r.Machine = a.takeValue("machine", "")
+	r.Machine, r.Network = a.takeValue("machine", ""), a.takeValue("network", "")
+	if portals := a.takeValue("portals", ""); portals != "" {
+		r.Portals = strings.Split(portals, ",")
+	}
 	if a.takeValue("incoming", "") != "" {
 		r.IncomingOrder = 1
 	}

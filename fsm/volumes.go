@@ -83,6 +83,9 @@ func checkAttachmentHost(to ruleTarget, r *cairn.AccessRule) error {
 		}
 	}
 	r.ReplaysWrites = r.ReplaysWrites && to.share.Protocol.Traits().ReportsLosses
+	if to.share.Protocol.Traits().Multipath {
+		return checkMultipathHost(to, r)
+	}
 	switch {
 	case !to.share.Protocol.Traits().Initiators:
 		r.Initiator = ""
@@ -102,6 +105,8 @@ func (tx *Tx) checkInitiatorConflicts(to ruleTarget, rule *cairn.AccessRule) err
 		switch {
 		case other.Who == rule.Who && other.Initiator != rule.Initiator:
 			return wrapf(cairn.ErrExists, "%s: is attached to host %s with initiator %s; to change it, detach the volume first", to.ref(), other.Who, other.Initiator)
+		case other.Who == rule.Who && other.Network != rule.Network:
+			return wrapf(cairn.ErrExists, "%s: is attached to host %s with %s; to change that, detach the volume first", to.ref(), other.Who, cmp.Or(other.Network, "keys instead of an address"))
 		case other.Who != rule.Who && tx.isSameInitiator(other.Initiator, rule.Initiator) && rule.Initiator != "",
 			other.Who != rule.Who && other.LUN != 0 && hasCommonPort(other.Initiator, rule.Initiator):
 			return wrapf(cairn.ErrExists, "%s: is attached to host %s with the same initiator, %s; each host needs its own", to.ref(), other.Who, other.Initiator)

@@ -52,6 +52,7 @@ func BenchmarkCairn(b *testing.B) {
 	b.Run("idle-actor", r.benchIdleActors)
 	b.Run("webdav", r.benchWebDAV)
 	b.Run("nbd", r.benchNBD)
+	b.Run("nvme", r.benchNVMe)
 	b.Run("mirrors", r.benchMirrors)
 	b.Run("mirrored-share", r.benchMirroredShares)
 	b.Run("stream", r.benchReplicationStream)

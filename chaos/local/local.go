@@ -45,6 +45,8 @@ type Config struct {
 	// NBDHost is where each server listens for NBD, if not at its own address. Service addresses need
 	// "0.0.0.0", and so a network namespace for each server.
 	NBDHost string
+	// ServesNVMe gives each server an NVMe target at its own address.
+	ServesNVMe bool
 	// ExtraConfig has further sections for each server's configuration file, such as "[smb]\n".
 	ExtraConfig string
 	// Zones is the number of zones that the servers are spread over. Zero gives each its own.

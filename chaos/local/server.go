@@ -25,6 +25,7 @@ const (
 	httpPort   = "7452"
 	nfsPort    = "2049"
 	nbdPort    = "10809"
+	nvmePort   = "4420"
 )
 
 // Server is one server with its files. Its process can be stopped and restarted.
@@ -134,6 +135,9 @@ func (s *Server) storageConfig(cfg Config) (text string) {
 	}
 	if !cfg.FirstRelease {
 		text += fmt.Sprintf("[nbd]\nlisten = %q\n", net.JoinHostPort(cmp.Or(cfg.NBDHost, s.Host), nbdPort))
+	}
+	if cfg.ServesNVMe && !s.isWitness {
+		text += fmt.Sprintf("[nvme]\nlisten = %q\n", net.JoinHostPort(s.Host, nvmePort))
 	}
 	return text + cfg.ExtraConfig + s.repository
 }

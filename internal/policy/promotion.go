@@ -60,7 +60,7 @@ func (c Candidate) improvesOn(own, triggers fitness.Defects) bool {
 
 // canBePromoted is false if a promotion would pause clients for a node that is unreachable or exits.
 func (c Candidate) canBePromoted() bool {
-	return c.Grade() < fitness.Unfit && !c.isCutOff && c.defects&(fitness.Blamed|fitness.Stopping) == 0
+	return c.Grade() < fitness.Unfit && !c.isCutOff && c.defects&(fitness.NoPath|fitness.Blamed|fitness.Stopping) == 0
 }
 
 // NeedsHandover reports whether the active replica cannot serve a share that may move, or serves it

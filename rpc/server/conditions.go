@@ -227,6 +227,8 @@ func remediationAdvice(c cairn.Condition) string {
 		return "start that node or repair that pool, and nothing is lost; if it is lost for good, a forced promotion gives up those writes: cairn why " + target
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
+	case cairn.ReasonNoPath:
+		return "attach it to that host again, and connect the new path there: cairn volume attach --help"
 	case cairn.ReasonResuming:
 		return "wait a few seconds; for what the node is doing: cairn why " + target
 	case cairn.ReasonRestoring:

@@ -71,6 +71,7 @@ type connectionFormat struct {
 func connectionFormats() map[cairn.Protocol]connectionFormat {
 	return map[cairn.Protocol]connectionFormat{
 		cairn.ProtocolNBD:   {(*connection).nbdURL, (*connection).addNBDData},
+		cairn.ProtocolNVMe:  {(*connection).nvmeURL, (*connection).addNVMeData},
 		cairn.ProtocolISCSI: {(*connection).iscsiURL, (*connection).addISCSIData},
 		cairn.ProtocolFC:    {(*connection).fcURL, (*connection).addFCData},
 		cairn.ProtocolISER:  {(*connection).iscsiURL, (*connection).addISCSIData},

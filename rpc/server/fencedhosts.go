@@ -18,7 +18,7 @@ func (s *Server) findFencedRule(v *fsm.View, volume *cairn.Share, host string) (
 			_, secret := s.attachmentSecret(f.Rule)
 			return cairn.AccessRule{
 				ID: f.Rule, Share: volume.ID, Kind: cairn.AccessHost, Who: f.Host, Level: f.Level, Secret: secret,
-				Initiator: f.Initiator, Consumer: f.Consumer, HasNodeAddress: f.HasNodeAddress,
+				Initiator: f.Initiator, Consumer: f.Consumer, HasNodeAddress: f.HasNodeAddress, Network: f.Network, Portals: f.Portals,
 			}, nil
 		}
 	}

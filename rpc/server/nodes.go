@@ -355,7 +355,7 @@ func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQ
 
 // hostsBoundToOneNode returns the hosts of a volume that may not find its next primary.
 func hostsBoundToOneNode(v *fsm.View, s *cairn.Share) []string {
-	if v.ServiceAddress(s.ID).IsValid() {
+	if v.ServiceAddress(s.ID).IsValid() || s.Protocol.Traits().Multipath {
 		return nil
 	}
 	return v.ClientsNeedingAddress(s)

@@ -90,7 +90,8 @@ func (s *volumeService) AttachVolume(ctx context.Context, req *pb.AttachVolumeRe
 				rule.Initiator = req.GetInitiator()
 			}
 			rule.ReplaysWrites = req.GetReplaysWrites() && v.CommandVersion() >= fsm.MirrorsVersion
-			return &fsm.AllowAccess{Rule: rule}, nil
+			err = describeMultipathHost(v, volume, req, &rule)
+			return &fsm.AllowAccess{Rule: rule}, err
 		},
 		replay: func(string) fsm.Command { return &fsm.AllowAccess{Rule: rule} },
 	})
@@ -217,11 +218,12 @@ func (s *Server) attachmentsPB(v *fsm.View, caller *caller, volume *cairn.Share,
 func (s *Server) attachmentPB(v *fsm.View, rule *cairn.AccessRule, withSecret bool) (_ *pb.Attachment, err error) {
 	response := &pb.Attachment{
 		Id: string(rule.ID), Volume: string(rule.Share), Host: rule.Who, Level: string(rule.Level), State: string(rule.State), CreatedAt: formatTimestamp(rule.CreatedAt),
-		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot), Incoming: rule.IsIncoming(),
+		Initiator: rule.Initiator, Consumer: rule.Consumer, Snapshot: string(rule.Snapshot), Incoming: rule.IsIncoming(), Address: rule.Network,
 	}
 	if withSecret && (rule.Snapshot == "" || isSnapshotExported(v, rule)) {
 		key, _ := s.attachmentSecret(rule.ID)
 		if c := newConnection(rule, key, v.Replica(v.Share(rule.Share).Active)); c != nil && !c.awaitsAssignedAddress(v) {
+			c.addPaths(v)
 			if response.Urls, response.Connection, err = c.render(v.Share(rule.Share).Protocol); err != nil {
 				return nil, err
 			}

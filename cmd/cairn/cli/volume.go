@@ -122,7 +122,7 @@ func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string,
 
 func (a *App) newVolumeAttachCmd() *cobra.Command {
 	var target attachTarget
-	var initiator string
+	var initiator, address string
 	var readOnly, isIncoming bool
 	var format attachFormat
 	var disk attach.Options
@@ -181,7 +181,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 			if err != nil {
 				return err
 			}
-			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName}
+			in := &pb.AttachVolumeRequest{Volume: trimKindPrefix(cairn.KindVolume, args[0]), Host: name, Level: string(level), Initiator: initiatorName, Address: address}
 			if in.Incoming = isIncoming; isIncoming {
 				if !target.isHere {
 					return usagef("--incoming needs --here, because only a local disk can take a volume over at its first write")
@@ -201,6 +201,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	cmd.Flags().BoolVar(&isIncoming, "incoming", false, "attach it beside another host, which this machine's first write detaches")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
 	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host (default: this machine's), or its Fibre Channel ports, separated by commas")
+	cmd.Flags().StringVar(&address, "address", "", "admit an NVMe host that cannot authenticate from this IP `ADDRESS` or network")
 	format.addFlags(cmd)
 	addDiskFlags(cmd, &disk)
 	return cmd

@@ -246,6 +246,9 @@ func portChecks(config node.Config) (checks []Check) {
 	if !node.IsWitness(config) {
 		all = append(all, address{"http", "tcp", config.HTTP})
 	}
+	if config.NVMe != nil {
+		all = append(all, address{"nvme.listen", "tcp", config.NVMe.Listen})
+	}
 	if config.NBD != nil {
 		all = append(all, address{"nbd.listen", "tcp", config.NBD.Listen})
 	}

@@ -53,7 +53,7 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	}
 	return n.member.Announce(ctx, cairn.Node{
 		ID: id.Node, Name: id.Name, Address: n.config.advertisedAddress(n.config.Listen), HTTPAddress: n.config.advertisedAddress(n.config.HTTP),
-		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion,
+		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion, Portal: n.portalToPublish(),
 	}, rows)
 }
 

@@ -13,6 +13,7 @@ import (
 // whose key is the protocol's name.
 type blockServer struct {
 	clusterKeys []string // see ClusterKeys
+	liveKeys    []string // those of them that a running server follows
 	// clusterDefaults has the keys that a file must specify, and a setting of the cluster need not.
 	clusterDefaults map[string]string
 	// section returns the protocol's section, and whether the configuration has it.
@@ -26,6 +27,10 @@ func blockServers() map[cairn.Protocol]blockServer {
 		cairn.ProtocolNBD: {
 			clusterKeys: []string{"listen", "plain"}, clusterDefaults: map[string]string{"listen": "0.0.0.0:10809"},
 			section: func(c *Config) (blockSection, bool) { return c.NBD, c.NBD != nil }, drillClient: newNBDDrillClient,
+		},
+		cairn.ProtocolNVMe: {
+			clusterKeys: []string{"listen", "plain"}, liveKeys: []string{"plain"}, clusterDefaults: map[string]string{"listen": "0.0.0.0:4420"},
+			section: func(c *Config) (blockSection, bool) { return c.NVMe, c.NVMe != nil },
 		},
 		cairn.ProtocolISCSI: {
 			clusterKeys: []string{"server", "listen"}, clusterDefaults: map[string]string{"server": ISCSITgt},

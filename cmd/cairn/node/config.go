@@ -64,6 +64,7 @@ type ClientsConfig struct {
 	ISCSI     *ISCSIConfig     `toml:"iscsi"`
 	ISER      *ISERConfig      `toml:"iser"`
 	FC        *FCConfig        `toml:"fc"`
+	NVMe      *NVMeConfig      `toml:"nvme"`
 	Gateway   GatewayConfig    `toml:"gateway"`
 	Metrics   MetricsConfig    `toml:"metrics"`
 	OpenStack *OpenStackConfig `toml:"openstack"`

@@ -22,8 +22,10 @@ func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.M
 	return &iostat.Meter{History: &n.history, Collect: func(add func(cairn.ReplicaID, iostat.Reading)) (exported int) {
 		count := func(id cairn.ReplicaID, reading iostat.Reading) { exported++; add(id, reading) }
 		files.CollectIO(count)
-		for _, volumes := range n.served().volumeServers() {
-			volumes.CollectIO(count)
+		for _, server := range n.served().servers {
+			if server.table != nil {
+				server.table.CollectIO(count)
+			}
 		}
 		roots := n.actor.ExportedRoots(external...)
 		for id, path := range n.localDevices.paths.Range {

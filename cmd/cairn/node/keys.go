@@ -180,6 +180,10 @@ func optionalSectionDocs() []section {
 			{name: "plain", defaultValue: "false", description: "Accept hosts without TLS. Anyone who can read the network can then read and take over their volumes."},
 			{name: "interface", example: `"eth0"`, description: "Network interface for the service addresses of synchronous volumes. Default: the one with an address in the same network."},
 		}},
+		{header: "[nvme]", description: "Serve volumes over NVMe/TCP. NVMe is disabled without this section.", keys: []key{
+			{name: "listen", format: "host:port in quotes", example: `"0.0.0.0:4420"`, required: true, description: "Address that hosts connect to. They must get an IP address, and not a name."},
+			{name: "plain", defaultValue: "false", description: "Admit hosts that cannot authenticate, by their NQN and address. Anyone who can use both can then read and write their volumes."},
+		}},
 		{header: "[iscsi]", description: "Serve volumes over iSCSI. iSCSI is disabled without this section.", keys: []key{
 			{name: "server", format: `"lio" or "tgt"`, example: `"lio"`, required: true, description: "`lio`: the kernel's target. `tgt`: a `tgtd`, started and supervised by Cairn."},
 			{name: "listen", format: "a list of addresses", defaultValue: fmt.Sprintf(`["0.0.0.0:%d"]`, iscsi.Port), description: "IP addresses with a port. All must use the same port. The first address is preferred."},

@@ -55,7 +55,13 @@ func (c *NBDConfig) footprint(config Config) footprint {
 
 func (*NBDConfig) open(_ context.Context, n *Node, config Config) (*protocolServer, error) {
 	volumes, err := n.openNBD(config, admission.NewRateLimitedLogger(n.logger, "nbd"))
-	return &protocolServer{protocol: cairn.ProtocolNBD, exporter: volumes, volumes: volumes}, err
+	if err != nil {
+		return nil, err
+	}
+	return &protocolServer{
+		protocol: cairn.ProtocolNBD, exporter: volumes, volumes: volumes,
+		table: volumes.Table, serve: func(ctx context.Context) error { return volumes.Serve(ctx, volumes.listener) },
+	}, nil
 }
 
 func newNBDDrillClient(member *cluster.Node) replica.DrillClient {

@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn/actors/replica"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/fence"
+	"github.com/cairn-storage/cairn/internal/block/export"
 )
 
 // protocolServer serves one protocol.
@@ -23,8 +24,12 @@ type protocolServer struct {
 	setting  *cairn.Setting // nil if the node's file has the section
 	exporter drivers.Exporter
 	// gate blocks clients when the node's lease expires. Only servers that outlive this process have one.
-	gate    *fence.FencedExporter
-	volumes *volumeServer         // only for block servers in this process
+	gate *fence.FencedExporter
+	// table and serve belong to a block server in this process.
+	table   *export.Table
+	serve   func(context.Context) error
+	volumes *volumeServer         // only if that has service addresses
+	portal  string                // only for a multipath server
 	start   func(context.Context) // lets Ganesha or Samba start; nil for other servers
 	stop    func()                // ends the server's goroutines; set by runProtocol
 }
@@ -53,7 +58,7 @@ func (s *protocolSet) fences() map[cairn.Protocol]*fence.FencedExporter {
 	return all
 }
 
-// volumeServers returns the block servers that run in this process.
+// volumeServers returns the block servers in this process that have service addresses.
 func (s *protocolSet) volumeServers() map[cairn.Protocol]*volumeServer {
 	all := make(map[cairn.Protocol]*volumeServer)
 	for protocol, server := range s.servers {
@@ -168,10 +173,15 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 	if server.protocol.Traits().BypassesFilter {
 		run(func(ctx context.Context) { n.withdrawStaleExportsLoop(ctx, server) })
 	}
+	if server.table != nil {
+		own.Go(func() error { return server.serve(ctx) })
+		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, server.table.FlushFailures) })
+	}
+	if server.portal != "" {
+		run(n.republishMissingPortal)
+	}
 	if volumes := server.volumes; volumes != nil {
-		own.Go(func() error { return volumes.Serve(ctx, volumes.listener) })
 		run(volumes.addresses.Run)
-		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, volumes.FlushFailures) })
 		poll(cairn.LoopFence, name, func(context.Context) error {
 			return cmp.Or(volumes.addresses.Err(), n.checkLapses(volumes.addresses.Addresses))
 		})
@@ -195,7 +205,7 @@ func (n *Node) stopProtocol(ctx context.Context, protocol cairn.Protocol) error 
 	}
 	v, self := n.member.View(), n.member.Identity().Node
 	for share := range v.Shares("") {
-		if active := v.Replica(share.Active); share.Protocol == protocol && active != nil && (active.Node == self || protocol.Traits().Forwarded) {
+		if active := v.Replica(share.Active); share.Protocol == protocol && active != nil && (active.Node == self || protocol.Traits().Forwarded || protocol.Traits().Multipath) {
 			return fmt.Errorf("it serves %s: %w", share.Ref(), cairn.ErrInUse)
 		}
 	}

@@ -16,7 +16,7 @@ var publicKeys = []string{
 	"pool.zfs.dataset", "pool.zfs.prefix", "pool.zfs.thick", "pool.lvm.volume_group", "pool.lvm.thin_pool", "pool.lvm.disks", "pool.lvm.filesystem",
 	"nfs.server", "nfs.addresses", "nfs.root", "nfs.squash", "nfs.interface", "nfs.exports_file", "nfs.port", "nfs.grace", "nfs.ignore_size", "nfs.subvolumes",
 	"smb.addresses", "smb.interface", "smb.port", "smb.encrypt", "smb.ignore_size", "nbd.listen", "nbd.plain", "nbd.interface", "iscsi.server", "iscsi.listen", "iscsi.interface",
-	"iser.listen", "fc.ports",
+	"iser.listen", "fc.ports", "nvme.listen", "nvme.plain",
 	"https.url", "https.names", "gateway.wait", "metrics.allow", "replication.rate", "replication.compression", "log.level", "log.format",
 	"scrub.schedule", "scrub.rate",
 	"smb.domain.name", "smb.domain.computer", "smb.domain.servers", "smb.domain.dns", "smb.domain.leave",

@@ -24,7 +24,9 @@ func hasSameEffect(a, b *cairn.Setting) bool {
 		}
 		return value
 	}
-	differs := func(key string) bool { return valueOf(a, key) != valueOf(b, key) }
+	differs := func(key string) bool {
+		return valueOf(a, key) != valueOf(b, key) && !slices.Contains(blockServers()[cairn.Protocol(a.Section)].liveKeys, key)
+	}
 	return !slices.ContainsFunc(slices.AppendSeq(slices.Collect(maps.Keys(a.Values)), maps.Keys(b.Values)), differs)
 }
 

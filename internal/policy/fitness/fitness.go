@@ -20,6 +20,7 @@ const (
 
 	NoAddress   // Its service address has no link, but hosts can connect through other nodes.
 	BlockedPort // Other nodes do not reach its port, but clients might.
+	NoPath      // A multipath host has no connection to its node.
 	Blamed      // Several nodes do not reach its node.
 	Stopping    // Its node's server is about to exit.
 
@@ -66,6 +67,7 @@ type State interface {
 	CheckPoolCanExport(*cairn.Replica) error
 	ServiceFailure(*cairn.Replica) *cairn.LoopFailure
 	ReachesOtherReplicas(*cairn.Replica) bool
+	HostWithoutPath(cairn.ShareID, *cairn.Node) string
 }
 
 // Rate returns the defects of a replica. They do not depend on its role.
@@ -75,6 +77,7 @@ func Rate(s State, r *cairn.Replica) Defects {
 		SlowDisk.when(s.Pool(r.Pool).IsSlow()) |
 		BrokenLink.when(!s.ReachesOtherReplicas(r)) |
 		Draining.when(node.Draining) |
+		NoPath.when(s.HostWithoutPath(r.Share, node) != "") |
 		Blamed.when(node.Network.IsBlamed) |
 		Stopping.when(node.IsStopping && node.State == cairn.NodeUp) |
 		UnusablePool.when(s.CheckPoolCanExport(r) != nil)
@@ -114,6 +117,8 @@ func Explain(s State, r *cairn.Replica, d Defects) (cause string, since int64) {
 		return "it does not reach another replica", 0
 	case Draining:
 		return "the node is draining", 0
+	case NoPath:
+		return "host " + s.HostWithoutPath(r.Share, s.Node(r.Node)) + " has no path to the node", 0
 	case Blamed:
 		return "several nodes do not reach it", s.Node(r.Node).Network.Since
 	case Stopping:

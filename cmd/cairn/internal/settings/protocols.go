@@ -64,7 +64,7 @@ func (r *Reconciler) applyProtocol(ctx context.Context, protocol cairn.Protocol,
 	switch {
 	case errors.Is(err, cairn.ErrInUse) && row == nil:
 		return waitingError{fmt.Errorf("the node keeps the protocol, because %s; enable it again, or delete that", DescribeFailure(err))}
-	case errors.Is(err, cairn.ErrInUse) && protocol.Traits().Forwarded:
+	case errors.Is(err, cairn.ErrInUse) && (protocol.Traits().Forwarded || protocol.Traits().Multipath):
 		return waitingError{fmt.Errorf("the node keeps the old values, because %s; restart the nodes one at a time", DescribeFailure(err))}
 	case errors.Is(err, cairn.ErrInUse):
 		return keepsOldValuesError(err)

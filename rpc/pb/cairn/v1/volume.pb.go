@@ -52,7 +52,9 @@ type Attachment struct {
 	// The ID of the attached snapshot; empty if the volume itself is attached.
 	Snapshot string `protobuf:"bytes,12,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	// The host only reads until it takes the volume over; see AttachVolumeRequest.
-	Incoming      bool `protobuf:"varint,13,opt,name=incoming,proto3" json:"incoming,omitempty"`
+	Incoming bool `protobuf:"varint,13,opt,name=incoming,proto3" json:"incoming,omitempty"`
+	// NVMe: the network from which the host connects without authenticating, or empty.
+	Address       string `protobuf:"bytes,14,opt,name=address,proto3" json:"address,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -178,11 +180,18 @@ func (x *Attachment) GetIncoming() bool {
 	return false
 }
 
+func (x *Attachment) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
 // Connection has the structure and field names of OpenStack Cinder's connection info, so that
 // Cinder's connectors can use it.
 type Connection struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// iscsi or nbd.
+	// The volume's protocol, such as iscsi, nbd or nvme.
 	DriverVolumeType string `protobuf:"bytes,1,opt,name=driver_volume_type,proto3" json:"driver_volume_type,omitempty"`
 	// The protocol-specific parameters.
 	Data          *ConnectionData `protobuf:"bytes,2,opt,name=data,proto3" json:"data,omitempty"`
@@ -280,9 +289,19 @@ type ConnectionData struct {
 	// Fibre Channel: the ports (WWPNs) of the server.
 	TargetWwn []string `protobuf:"bytes,30,rep,name=target_wwn,proto3" json:"target_wwn,omitempty"`
 	// Fibre Channel: the ports of the host. Each sees the volume at every port of the server.
-	InitiatorWwn  []string `protobuf:"bytes,31,rep,name=initiator_wwn,proto3" json:"initiator_wwn,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	InitiatorWwn []string `protobuf:"bytes,31,rep,name=initiator_wwn,proto3" json:"initiator_wwn,omitempty"`
+	// NVMe: name of the subsystem.
+	TargetNqn *string `protobuf:"bytes,32,opt,name=target_nqn,proto3,oneof" json:"target_nqn,omitempty"`
+	// NVMe: name of the host.
+	HostNqn *string `protobuf:"bytes,33,opt,name=host_nqn,proto3,oneof" json:"host_nqn,omitempty"`
+	// NVMe: UUID of the namespace, which is the volume's ID.
+	VolUuid *string `protobuf:"bytes,34,opt,name=vol_uuid,proto3,oneof" json:"vol_uuid,omitempty"`
+	// NVMe: DH-HMAC-CHAP key of the host. Unset if the host is admitted by its address.
+	DhchapSecret *string `protobuf:"bytes,35,opt,name=dhchap_secret,proto3,oneof" json:"dhchap_secret,omitempty"`
+	// NVMe: DH-HMAC-CHAP key of the controllers.
+	DhchapCtrlSecret *string `protobuf:"bytes,36,opt,name=dhchap_ctrl_secret,proto3,oneof" json:"dhchap_ctrl_secret,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *ConnectionData) Reset() {
@@ -462,6 +481,41 @@ func (x *ConnectionData) GetInitiatorWwn() []string {
 	return nil
 }
 
+func (x *ConnectionData) GetTargetNqn() string {
+	if x != nil && x.TargetNqn != nil {
+		return *x.TargetNqn
+	}
+	return ""
+}
+
+func (x *ConnectionData) GetHostNqn() string {
+	if x != nil && x.HostNqn != nil {
+		return *x.HostNqn
+	}
+	return ""
+}
+
+func (x *ConnectionData) GetVolUuid() string {
+	if x != nil && x.VolUuid != nil {
+		return *x.VolUuid
+	}
+	return ""
+}
+
+func (x *ConnectionData) GetDhchapSecret() string {
+	if x != nil && x.DhchapSecret != nil {
+		return *x.DhchapSecret
+	}
+	return ""
+}
+
+func (x *ConnectionData) GetDhchapCtrlSecret() string {
+	if x != nil && x.DhchapCtrlSecret != nil {
+		return *x.DhchapCtrlSecret
+	}
+	return ""
+}
+
 // AttachVolumeRequest names a volume and a host.
 type AttachVolumeRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -475,8 +529,8 @@ type AttachVolumeRequest struct {
 	Host string `protobuf:"bytes,4,opt,name=host,proto3" json:"host,omitempty"`
 	// rw or ro; empty means rw.
 	Level string `protobuf:"bytes,5,opt,name=level,proto3" json:"level,omitempty"`
-	// iSCSI initiator name of the host, which iSCSI and iSER require. Fibre Channel requires its ports
-	// (WWPNs), separated by commas.
+	// iSCSI initiator name of the host, which iSCSI and iSER require. NVMe requires its NQN, and Fibre
+	// Channel its ports (WWPNs), separated by commas.
 	Initiator string `protobuf:"bytes,6,opt,name=initiator,proto3" json:"initiator,omitempty"`
 	// What uses the volume on the host, such as the ID of a virtual machine. It has the form of a
 	// name. Hosts that name the same consumer can be attached together even without multiattach, as a
@@ -491,8 +545,8 @@ type AttachVolumeRequest struct {
 	// lost writes. Without this field, a fenced host gets a new attachment.
 	Reattach bool `protobuf:"varint,9,opt,name=reattach,proto3" json:"reattach,omitempty"`
 	// Attaches the host beside others, as the target of a live migration. It only reads until it
-	// takes the volume over. This needs replays_writes, and has no effect on a volume that has no
-	// other host, or whose type has multiattach.
+	// takes the volume over. This needs replays_writes or NVMe, and has no effect on a volume that has
+	// no other host, or whose type has multiattach.
 	Incoming bool `protobuf:"varint,10,opt,name=incoming,proto3" json:"incoming,omitempty"`
 	// The ID of the host's incoming attachment, which the relay passes before its first write. The
 	// hosts that were attached earlier are detached, and this one can write. Only volume and host
@@ -500,7 +554,14 @@ type AttachVolumeRequest struct {
 	TakeOver string `protobuf:"bytes,11,opt,name=take_over,json=takeOver,proto3" json:"take_over,omitempty"`
 	// Identifies the host's machine, in the form of a name. The request is rejected if another machine
 	// has attached the volume under the same host name.
-	Machine       string `protobuf:"bytes,12,opt,name=machine,proto3" json:"machine,omitempty"`
+	Machine string `protobuf:"bytes,12,opt,name=machine,proto3" json:"machine,omitempty"`
+	// NVMe: the IP address or CIDR from which the host connects if it cannot authenticate. It is then
+	// admitted by this and its NQN, which an administrator must have allowed.
+	Address string `protobuf:"bytes,13,opt,name=address,proto3" json:"address,omitempty"`
+	// NVMe: which portals the host connects to. Empty: all that the attachment lists now. "first":
+	// only the first one. "followed": all that it will ever list. No promotion or move takes the
+	// volume to a node that the host does not reach.
+	Paths         string `protobuf:"bytes,14,opt,name=paths,proto3" json:"paths,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -615,6 +676,20 @@ func (x *AttachVolumeRequest) GetTakeOver() string {
 func (x *AttachVolumeRequest) GetMachine() string {
 	if x != nil {
 		return x.Machine
+	}
+	return ""
+}
+
+func (x *AttachVolumeRequest) GetAddress() string {
+	if x != nil {
+		return x.Address
+	}
+	return ""
+}
+
+func (x *AttachVolumeRequest) GetPaths() string {
+	if x != nil {
+		return x.Paths
 	}
 	return ""
 }
@@ -2137,7 +2212,7 @@ var File_cairn_v1_volume_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\xf5\x02\n" +
+	"\x15cairn/v1/volume.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\"\x8f\x03\n" +
 	"\n" +
 	"Attachment\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x16\n" +
@@ -2157,11 +2232,13 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\vsector_size\x18\v \x01(\x03R\n" +
 	"sectorSize\x12\x1a\n" +
 	"\bsnapshot\x18\f \x01(\tR\bsnapshot\x12\x1a\n" +
-	"\bincoming\x18\r \x01(\bR\bincoming\"j\n" +
+	"\bincoming\x18\r \x01(\bR\bincoming\x12\x18\n" +
+	"\aaddress\x18\x0e \x01(\tR\aaddress\"j\n" +
 	"\n" +
 	"Connection\x12.\n" +
 	"\x12driver_volume_type\x18\x01 \x01(\tR\x12driver_volume_type\x12,\n" +
-	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\xce\b\n" +
+	"\x04data\x18\x02 \x01(\v2\x18.cairn.v1.ConnectionDataR\x04data\"\xf1\n" +
+	"\n" +
 	"\x0eConnectionData\x12\x1c\n" +
 	"\tvolume_id\x18\x01 \x01(\tR\tvolume_id\x12 \n" +
 	"\vaccess_mode\x18\x02 \x01(\tR\vaccess_mode\x12\x18\n" +
@@ -2190,7 +2267,15 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\n" +
 	"target_wwn\x18\x1e \x03(\tR\n" +
 	"target_wwn\x12$\n" +
-	"\rinitiator_wwn\x18\x1f \x03(\tR\rinitiator_wwn\x1a;\n" +
+	"\rinitiator_wwn\x18\x1f \x03(\tR\rinitiator_wwn\x12#\n" +
+	"\n" +
+	"target_nqn\x18  \x01(\tH\n" +
+	"R\n" +
+	"target_nqn\x88\x01\x01\x12\x1f\n" +
+	"\bhost_nqn\x18! \x01(\tH\vR\bhost_nqn\x88\x01\x01\x12\x1f\n" +
+	"\bvol_uuid\x18\" \x01(\tH\fR\bvol_uuid\x88\x01\x01\x12.\n" +
+	"\rdhchap_secret\x18# \x01(\tB\x03\x80\x01\x01H\rR\rdhchap_secret\x88\x01\x01\x128\n" +
+	"\x12dhchap_ctrl_secret\x18$ \x01(\tB\x03\x80\x01\x01H\x0eR\x12dhchap_ctrl_secret\x88\x01\x01\x1a;\n" +
 	"\rQosSpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01B\x14\n" +
@@ -2203,7 +2288,12 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\x15_target_auth_usernameB\x17\n" +
 	"\x15_target_auth_passwordB\x0e\n" +
 	"\f_export_nameB\x06\n" +
-	"\x04_tls\"\xf1\x02\n" +
+	"\x04_tlsB\r\n" +
+	"\v_target_nqnB\v\n" +
+	"\t_host_nqnB\v\n" +
+	"\t_vol_uuidB\x10\n" +
+	"\x0e_dhchap_secretB\x15\n" +
+	"\x13_dhchap_ctrl_secret\"\xa1\x03\n" +
 	"\x13AttachVolumeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x18\n" +
@@ -2217,7 +2307,9 @@ const file_cairn_v1_volume_proto_rawDesc = "" +
 	"\bincoming\x18\n" +
 	" \x01(\bR\bincoming\x12\x1b\n" +
 	"\ttake_over\x18\v \x01(\tR\btakeOver\x12\x18\n" +
-	"\amachine\x18\f \x01(\tR\amachine\"\xc5\x01\n" +
+	"\amachine\x18\f \x01(\tR\amachine\x12\x18\n" +
+	"\aaddress\x18\r \x01(\tR\aaddress\x12\x14\n" +
+	"\x05paths\x18\x0e \x01(\tR\x05paths\"\xc5\x01\n" +
 	"\x14AttachVolumeResponse\x124\n" +
 	"\n" +
 	"attachment\x18\x01 \x01(\v2\x14.cairn.v1.AttachmentR\n" +
