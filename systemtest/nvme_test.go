@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"slices"
+	"fmt"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -68,8 +68,7 @@ func (c *cluster) primaryOf(volume string) string {
 	c.t.Helper()
 	var share cairnv1.Share
 	c.mustRun(&share, "volume", "show", volume)
-	i := slices.IndexFunc(share.GetReplicas(), func(r *cairnv1.Replica) bool { return r.GetRole() == string(cairn.RoleActive) })
-	return share.GetReplicas()[i].GetNode()
+	return share.GetReplicas()[0].GetNode()
 }
 
 // TestNVMeHostFollowsVolume uses a host that never adds a path by itself.
@@ -117,7 +116,7 @@ func TestNVMeHostFollowsVolume(t *testing.T) {
 func TestNVMeHostWithoutKeysNeedsPermission(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t, 1)
-	c.mustRun(nil, "protocol", "enable", "nvme", "listen="+c.Servers()[0].Host+":4420")
+	c.mustRun(nil, "protocol", "enable", "nvme", fmt.Sprint("listen=0.0.0.0:", freePort(t)))
 	c.mustRun(nil, "volume", "create", "db", "--size", "16MiB", "--proto", "nvme")
 	c.expectOutput("volume attach db --host web1 --initiator nqn.a --address 127.0.0.1", 5, "protocol enable nvme plain=true")
 	c.mustRun(nil, "protocol", "enable", "nvme", "plain=true")

@@ -170,7 +170,7 @@ func TestLabNVMeFailover(t *testing.T) {
 		t.Helper()
 		files.writeFilesDuring(what, do)
 		h.awaitLivePaths(serverCount)
-		h.runCLI("status", "--wait", "--timeout", "5m")
+		h.await("health", func() bool { _, err := s.cluster.Run(t.Context(), "status"); return err == nil })
 		files.remountAndVerify(device)
 	}
 	run := func(args ...string) func() error {
@@ -183,7 +183,7 @@ func TestLabNVMeFailover(t *testing.T) {
 	awaitWrite := func() error { return <-writeFileAsync(t, files.dir, "probe", "text") }
 
 	during("a promotion", run("volume", "promote", "db", "--yes"))
-	during("a move", run("volume", "move", "db", "--to", s.serverWithoutReplica().Name, "--yes"))
+	during("a move", run("volume", "move", "db", "--to", s.serverWithoutReplica().Name))
 	primary := s.activeServer()
 	during("a power loss", func() error {
 		node := s.nodeForServer(primary)

@@ -1,0 +1,142 @@
+package suite
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/chaos/local"
+	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/nvme/initiator"
+)
+
+const nvmeSizeMiB = 64
+
+// benchNVMe compares the NVMe target with the NBD server, and measures the pauses of its hosts.
+func (r *report) benchNVMe(b *testing.B) {
+	s := startConfiguredServers(b, 3, local.Config{Executable: cairnBinary(b), ServesNVMe: true}, dirPools)
+	b.Run("cost", func(b *testing.B) { r.benchNVMeCost(&processCluster{Cluster: s.Cluster, b: b}) })
+	b.Run("pause", func(b *testing.B) { r.benchNVMePauses(&processCluster{Cluster: s.Cluster, b: b}) })
+}
+
+func (s *processCluster) attachOverNVMe(name string) *initiator.Host {
+	s.runCLI("volume", "create", name, "--type", cairn.MirroredType, "--proto", "nvme", "--size", fmt.Sprint(nvmeSizeMiB, "MiB"))
+	var attachment struct {
+		Connection struct {
+			Data struct {
+				Subsystem string   `json:"target_nqn"`
+				Portals   []string `json:"target_portals"`
+				Key       string   `json:"dhchap_secret"`
+			}
+		}
+	}
+	s.mustSucceed(json.Unmarshal(s.runCLI("volume", "attach", name, "--host", "bench", "--initiator", "nqn.bench", "-o", "json"), &attachment))
+	data := attachment.Connection.Data
+	key, err := cairn.ParseDHCHAPKey(data.Key)
+	s.mustSucceed(err)
+	host := initiator.NewHost(initiator.Config{Host: "nqn.bench", Subsystem: data.Subsystem, Keys: cairn.DHCHAP{HostKey: key}}, data.Portals)
+	s.b.Cleanup(host.Close)
+	return host
+}
+
+func (r *report) benchNVMeCost(s *processCluster) {
+	b, host := s.b, s.attachOverNVMe("nvme")
+	client, err := s.newVolumeDialer(s.attachMirrored("nbd", cairn.MirroredType, nvmeSizeMiB).String())()
+	s.mustSucceed(err)
+	defer func() { s.mustSucceed(client.Close()) }()
+	other := &volumeHost{client: client}
+	// costOf returns the processor time of the volume's primary, in which the protocols differ.
+	costOf := func(volume string, run func() error) float64 {
+		primary, _ := s.awaitReplicasInSync("volume/" + volume)
+		before := cpuTime(b, primary.Pid())
+		s.mustSucceed(run())
+		return float64(cpuTime(b, primary.Pid()) - before)
+	}
+	for _, job := range []struct {
+		title              string
+		command            uint16
+		size, depth, count int
+	}{
+		{"256 KiB write, depth 4", nbd.Write, 256 << 10, 4, 1000}, // It also fills the volumes.
+		{"256 KiB read, depth 4", nbd.Read, 256 << 10, 4, 2000},
+		{"4 KiB read, depth 1", nbd.Read, 4096, 1, 20_000},
+		{"4 KiB read, depth 32", nbd.Read, 4096, 32, 50_000},
+		{"4 KiB write, depth 1", nbd.Write, 4096, 1, 5000},
+		{"4 KiB write, depth 32", nbd.Write, 4096, 32, 10_000},
+	} {
+		offsets := make([]int64, job.count)
+		for i := range offsets {
+			offsets[i] = int64(rand.IntN(nvmeSizeMiB*mib/job.size) * job.size)
+		}
+		var costs []float64
+		one := row{title: "NVMe/TCP, " + job.title + ": processor time of the primary against NBD", unit: "×", goal: goalAtMost(1)}
+		one.figures = measureRounds(func() float64 {
+			cost := costOf("nvme", func() error {
+				return host.Do(b.Context(), func(c *initiator.Controller) error {
+					return runNVMeRequests(b.Context(), c, job.command == nbd.Write, job.size, job.depth, offsets)
+				})
+			})
+			costs = append(costs, cost/float64(job.count)/float64(time.Microsecond))
+			return cost / costOf("nbd", func() error { _, err := other.runRequests(job.command, job.size, job.depth, offsets); return err })
+		})
+		one.detail = fmt.Sprintf("%.3g µs for a request", median(costs))
+		r.addRow(one)
+	}
+}
+
+func runNVMeRequests(ctx context.Context, c *initiator.Controller, isWrite bool, size, depth int, offsets []int64) error {
+	var next atomic.Int64
+	var group errgroup.Group
+	for range depth {
+		group.Go(func() (err error) {
+			data := randomData(size)
+			for i := next.Add(1) - 1; i < int64(len(offsets)) && err == nil; i = next.Add(1) - 1 {
+				if isWrite {
+					err = c.Write(ctx, data, offsets[i], false)
+				} else {
+					err = c.Read(ctx, data, offsets[i])
+				}
+			}
+			return err
+		})
+	}
+	return errors.Join(group.Wait(), c.Flush(ctx))
+}
+
+func (r *report) benchNVMePauses(s *processCluster) {
+	ctx, host := s.b.Context(), s.attachOverNVMe("paused")
+	longestWriteDuring := func(do func() error) (longest time.Duration) {
+		done, data := make(chan error, 1), randomData(4096)
+		go func() { done <- do() }()
+		for isLast := false; !isLast; {
+			isLast = len(done) > 0
+			start := time.Now()
+			s.mustSucceed(host.Do(ctx, func(c *initiator.Controller) error { return c.Write(ctx, data, 0, true) }))
+			longest = max(longest, time.Since(start))
+		}
+		s.mustSucceed(<-done)
+		return longest
+	}
+	const title = "NVMe/TCP, longest write while "
+	r.addRow(row{title: title + "a mirror is promoted", unit: "s", goal: goalAtMost(1), figures: measureRounds(func() float64 {
+		_, mirror := s.awaitReplicasInSync("volume/paused")
+		return longestWriteDuring(func() error {
+			_, err := s.Run(ctx, "volume", "promote", "paused", "--to", mirror.Name, "--yes")
+			return err
+		}).Seconds()
+	})})
+	r.addRow(row{title: title + "the primary is killed", unit: "s", goal: goalAtMost(6), figures: measureRounds(func() float64 {
+		primary, _ := s.awaitReplicasInSync("volume/paused")
+		longest := longestWriteDuring(primary.Kill)
+		s.mustSucceed(s.Revive(ctx, primary))
+		return longest.Seconds()
+	})})
+}
