@@ -34,6 +34,8 @@ type VolumeHarness struct {
 	// Patience is the timeout of each conformance test. The default is one minute; emulated
 	// machines need more.
 	Patience time.Duration
+	// Protocol selects the clauses that depend on its traits. It may be empty for a SCSI target.
+	Protocol cairn.Protocol
 }
 
 // Host is a client that uses a volume as a disk. If its session ends, it logs in again
@@ -60,25 +62,34 @@ func VolumeRule(host string, level cairn.AccessLevel) cairn.AccessRule {
 	return cairn.AccessRule{ID: id, Kind: cairn.AccessHost, Who: host, Initiator: "iqn.2020-01.org.example:" + host, Level: level, Secret: stored}
 }
 
-// VolumeExporterConformance tests the contract of volume exporters whose hosts log in, as with
-// iSCSI.
+// VolumeExporterConformance tests the contract of the exporters of all block protocols.
 func VolumeExporterConformance(t *testing.T, h VolumeHarness) {
-	for _, clause := range []struct {
+	type clause struct {
 		name string
 		run  func(*volumeCase)
-	}{
+	}
+	clauses := []clause{
 		{"an attached host reads and writes", (*volumeCase).testAttachedHostReadsAndWrites},
 		{"unauthorized logins are rejected", (*volumeCase).testUnauthorizedLoginsAreRejected},
 		{"rules are replaced as a whole", (*volumeCase).testExportReplacesRules},
 		{"a host that may only read", (*volumeCase).testReadOnlyHostCannotWrite},
 		{"a volume grows while it is attached", (*volumeCase).testVolumeGrowsWhileAttached},
-		{"a snapshot beside its volume", (*volumeCase).testSnapshotAndVolumeExportsCoexist},
 		{"Exports lists what is served", (*volumeCase).testExportsAreListedInOrder},
 		{"Unexport", (*volumeCase).testUnexportDisconnectsHosts},
-		{"the guard is checked", (*volumeCase).testExportChecksPermission},
+		{"a host continues after an interruption", (*volumeCase).testHostContinuesAfterUnexport},
 		{"a fence stops lower epochs", (*volumeCase).testFenceRejectsLowerEpochs},
 		{"writes are held", (*volumeCase).testQuiesceBlocksWrites},
-	} {
+	}
+	traits := h.Protocol.Traits()
+	if !traits.Multipath {
+		clauses = append(clauses, clause{"a snapshot beside its volume", (*volumeCase).testSnapshotAndVolumeExportsCoexist})
+	}
+	if traits.Holds { // The server is in this process, and sees each request.
+		clauses = append(clauses, clause{"each request checks the guard", (*volumeCase).testRequestsCheckPermission}, clause{"a limit delays requests", (*volumeCase).testRateIsLimited})
+	} else {
+		clauses = append(clauses, clause{"the guard is checked", (*volumeCase).testExportChecksPermission})
+	}
+	for _, clause := range clauses {
 		t.Run(clause.name, func(t *testing.T) { clause.run(newVolumeCase(t, h)) })
 	}
 }
@@ -130,7 +141,7 @@ func (c *volumeCase) mustExport(spec drivers.ExportSpec) []cairn.ExportLocation 
 
 // locationForLevel returns the export location for hosts with the given access level.
 func locationForLevel(locations []cairn.ExportLocation, level cairn.AccessLevel) cairn.ExportLocation {
-	return locations[slices.IndexFunc(locations, func(l cairn.ExportLocation) bool { return l.ReadOnly == (level == cairn.AccessRO) })]
+	return locations[max(0, slices.IndexFunc(locations, func(l cairn.ExportLocation) bool { return l.ReadOnly == (level == cairn.AccessRO) }))]
 }
 
 func (c *volumeCase) mustLogin(at []cairn.ExportLocation, rule cairn.AccessRule) Host {
@@ -214,7 +225,9 @@ func (c *volumeCase) testUnauthorizedLoginsAreRejected() {
 	c.expectLoginRejected("a host with a wrong secret", at, mine, secret+"x")
 	c.expectLoginRejected("a host without a secret", at, mine, "")
 	c.expectLoginRejected("a host that is not attached", at, other, VolumeSecret(other.ID))
-	c.expectLoginRejected("another initiator with the secret", at, foreign, secret)
+	if c.h.Protocol.Traits().Initiators || c.h.Protocol == "" {
+		c.expectLoginRejected("another initiator with the secret", at, foreign, secret)
+	}
 	c.mustLogin(at, mine)
 	c.spec.Rules = nil
 	c.expectLoginRejected("a host of a volume that is not attached", c.mustExport(c.spec), mine, secret)
@@ -246,9 +259,10 @@ func (c *volumeCase) testReadOnlyHostCannotWrite() {
 		c.Error("a write by a read-only host succeeded")
 	}
 	c.expectOnDisk(2, 0)
-	writer := reader
-	writer.Level = cairn.AccessRW
-	c.expectLoginRejected("a read-only host at the writable location", at, writer, VolumeSecret(reader.ID))
+	if writer := reader; locationForLevel(at, cairn.AccessRO).ReadOnly {
+		writer.Level = cairn.AccessRW
+		c.expectLoginRejected("a read-only host at the writable location", at, writer, VolumeSecret(reader.ID))
+	}
 	c.spec.ReadOnly = true
 	if at := c.mustExport(c.spec); slices.ContainsFunc(at, func(l cairn.ExportLocation) bool { return !l.ReadOnly }) {
 		c.Errorf("a read-only volume has a writable location: %v", at)
@@ -301,8 +315,8 @@ func (c *volumeCase) testExportsAreListedInOrder() {
 	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrNotFound) {
 		c.Errorf("Export of a missing disk = %v, want cairn.ErrNotFound", err)
 	}
-	if list, err := c.e.Exports(c.ctx); err != nil || len(list) != 2 || len(list[1].Rules) != 0 {
-		c.Errorf("Exports() after the failed Export = %+v, %v; want the volume without hosts", list, err)
+	if list, err := c.e.Exports(c.ctx); err != nil || len(list) == 0 || len(list) > 1 && len(list[1].Rules) != 0 {
+		c.Errorf("Exports() after the failed Export = %+v, %v; want the volume without hosts, or not at all", list, err)
 	}
 }
 
@@ -334,6 +348,48 @@ func (c *volumeCase) testExportChecksPermission() {
 	}
 	c.guard.setError(nil)
 	c.mustLogin(c.mustExport(more), more.Rules[1])
+}
+
+func (c *volumeCase) testRequestsCheckPermission() {
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
+		c.guard.setError(cause)
+		ctx, cancel := context.WithTimeout(c.ctx, 100*time.Millisecond)
+		if err := host.Write(ctx, 1, 'x'); !errors.Is(err, context.DeadlineExceeded) {
+			c.Errorf("write while the guard returns %v: %v; want it to wait", cause, err)
+		}
+		cancel()
+		c.expectOnDisk(1, 0)
+		c.guard.setError(nil)
+		c.expectWrite(host, 2, 'a')
+	}
+}
+
+// A busy machine only makes the writes slower, so the test does not depend on its speed.
+func (c *volumeCase) testRateIsLimited() {
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.spec.Rate = cairn.Rate{Operations: 10}
+	c.mustExport(c.spec)
+	start := time.Now()
+	for block := range 6 {
+		c.expectWrite(host, block, 'a')
+	}
+	if took := time.Since(start); took < 300*time.Millisecond {
+		c.Errorf("six writes at ten a second took %v", took)
+	}
+}
+
+func (c *volumeCase) testHostContinuesAfterUnexport() {
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.expectWrite(host, 1, 'a')
+	c.must(c.e.Unexport(c.ctx, c.spec.ID))
+	written := make(chan error, 1)
+	go func() { written <- host.Write(c.ctx, 2, 'b') }()
+	c.spec.Epoch++
+	c.mustExport(c.spec)
+	c.must(<-written)
+	c.expectOnDisk(2, 'b')
+	c.expectRead(host, 1, 'a')
 }
 
 func (c *volumeCase) testFenceRejectsLowerEpochs() {
