@@ -40,8 +40,14 @@ type nvmeHost struct {
 func newNVMeHost(o *operator, address string) *nvmeHost {
 	runCommand(o.T, "modprobe", "nvme_tcp")
 	o.runCLI("protocol", "enable", "nvme", "plain=true")
-	o.Cleanup(func() { runCommand(o.T, "nvme", "disconnect-all") })
-	if strings.Contains(readFile(o.T, "/dev/nvme-fabrics"), "dhchap_secret") {
+	o.Cleanup(func() {
+		if o.Failed() {
+			o.Log(runCommand(o.T, "sh", "-c", "dmesg | grep -i nvme | tail -n 60"))
+		}
+		runCommand(o.T, "nvme", "disconnect-all")
+	})
+	// Debian 12's kernel lists the options of authentication, although it was built without that.
+	if _, err := os.Stat("/sys/module/nvme_auth"); err == nil {
 		address = ""
 	}
 	return &nvmeHost{operator: o, address: address}
@@ -145,7 +151,7 @@ func TestLabNVMeCommands(t *testing.T) {
 	if log := runCommand(t, "dmesg"); strings.Contains(log, "I/O error") || strings.Contains(log, "Failed to read") {
 		t.Errorf("the kernel reports errors:\n%s", log)
 	}
-	h.runCLI("volume", "detach", "db", "--timeout", "5m")
+	h.runCLI("volume", "detach", "db", "--host", "guest", "--timeout", "5m")
 	h.awaitLivePaths(0)
 }
 
