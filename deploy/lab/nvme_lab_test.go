@@ -152,7 +152,9 @@ func TestLabNVMeCommands(t *testing.T) {
 		t.Errorf("the kernel reports errors:\n%s", log)
 	}
 	h.runCLI("volume", "detach", "db", "--host", "guest", "--timeout", "5m")
-	h.awaitLivePaths(0)
+	if h.awaitLivePaths(0); h.address == "" { // Such a kernel also stops reconnecting after a rejection.
+		h.await("the removal of the device", func() bool { _, err := os.Stat(device); return errors.Is(err, os.ErrNotExist) })
+	}
 }
 
 // TestLabNVMeFailover writes to a file system while Linux's multipath follows a mirrored volume.

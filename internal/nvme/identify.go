@@ -143,7 +143,8 @@ func (c *controller) readLog(cmd *wire.Command) response {
 		s.put16(8, 1) // groups
 		s.put32(16, anaGroup)
 		s.put64(24, c.pathChanges)
-		if s[32] = wire.ANAInaccessible; c.binding.Load() != nil {
+		s[32] = wire.ANAInaccessible
+		if b := c.binding.Load(); b != nil && b.session.Context().Err() == nil {
 			s[32] = wire.ANAOptimized
 		}
 		if wantsOnlyGroups := cmd.Dword(10)&(1<<8) != 0; !wantsOnlyGroups {
