@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test guest-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored generate clean FORCE
+.PHONY: all help build packages packages-test guest-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored tempest-writable generate clean FORCE
 
 all: build
 
@@ -242,6 +242,9 @@ tempest: ## run OpenStack's test suites whole (root)
 
 tempest-mirrored: ## run them on dir pools with synchronous types (root); TESTS as for openstack
 	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -run '^TestTempestWithMirroredTypes$$' ./systemtest
+
+tempest-writable: ## run Manila's tests of replication with writable replicas (root); TESTS selects among them
+	CAIRN_OPENSTACK='$(TESTS)' $(GOTEST) -v -count=1 -timeout 70m -run '^TestTempestWithWritableReplicas$$' ./systemtest
 
 lab: ## build the image of the lab, a virtual machine with a real storage kernel
 	deploy/lab/lab build

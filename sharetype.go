@@ -49,6 +49,8 @@ type ShareType struct {
 	OptionalReplicas bool `since:"8"`
 	// Backups is the backup schedule of the shares that have none, and whose project has none.
 	Backups BackupPlan `json:",omitzero" since:"9"`
+	// HasWritableReplicas makes the address of a mirrored share a location of each of its replicas.
+	HasWritableReplicas bool `json:",omitempty" since:"11"`
 }
 
 // Values of ShareType.RebuildAfter.

@@ -276,10 +276,13 @@ func (v *View) CanGetAddress(s *cairn.Share) bool {
 // assignAddressToNewShare assigns a file share's address before any client learns its location. A
 // volume waits for a host that needs one.
 func (tx *Tx) assignAddressToNewShare(s *cairn.Share) error {
-	if s.IsVolume() || !tx.ShouldGetAddress(s) {
-		return nil
+	switch t := tx.Type(s.Type); {
+	case !s.IsVolume() && tx.ShouldGetAddress(s):
+		return tx.assignAddress(s)
+	case t.HasWritableReplicas && s.Network == "":
+		return noAddressForWritableError(s, t)
 	}
-	return tx.assignAddress(s)
+	return nil
 }
 
 // assignAddressIfPossible is for requests that give access to existing data. A lack of addresses

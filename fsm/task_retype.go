@@ -73,6 +73,11 @@ func (*RetypeShare) opCode() Op                  { return OpRetypeShare }
 func (c *RetypeShare) idempotencyTarget() string { return "share/" + string(c.Share) + "/type" }
 
 func (c *RetypeShare) apply(tx *Tx) (string, error) {
+	if s, t := tx.Share(c.Share), tx.OfferedType(c.Type); s != nil && t != nil && (c.AnyType || t.IsOfferedTo(s.Project)) {
+		if err := tx.checkWritableTypeChange(s, t); err != nil {
+			return "", err
+		}
+	}
 	if s := tx.Share(c.Share); s != nil && c.VerifiesFirst && tx.dropsChecksums(s, tx.FindTypeForCreation(c.Type)) {
 		return string(c.Share), c.postponeUntilScrubbed(tx, s)
 	}

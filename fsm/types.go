@@ -173,7 +173,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	case t.MountSnapshots && t.Format != cairn.FormatFiles:
 		return wrapf(cairn.ErrInvalid, "type %s: only snapshots of file shares can be mounted", t.Name)
 	}
-	if err := cmp.Or(tx.checkEncryptionSpec(t), tx.checkShareRateLimit(t), checkText("driver", t.Driver, maxMetadataKey, false)); err != nil {
+	if err := cmp.Or(tx.checkWritableType(t), tx.checkEncryptionSpec(t), tx.checkShareRateLimit(t), checkText("driver", t.Driver, maxMetadataKey, false)); err != nil {
 		return err
 	}
 	if _, err := cairn.RecycleRetention(t.Specs); err != nil {
@@ -247,7 +247,7 @@ func firstDifferingField(a, b *cairn.ShareType) string {
 		return "format"
 	case a.Driver != b.Driver:
 		return "driver"
-	case a.Replication != b.Replication || a.Failover != b.Failover || a.MaxRPO != b.MaxRPO || a.RebuildAfter != b.RebuildAfter:
+	case a.Replication != b.Replication || a.Failover != b.Failover || a.MaxRPO != b.MaxRPO || a.RebuildAfter != b.RebuildAfter || a.HasWritableReplicas != b.HasWritableReplicas:
 		return "replication"
 	case a.Snapshots != b.Snapshots || a.Clone != b.Clone || a.Revert != b.Revert || a.MountSnapshots != b.MountSnapshots:
 		return "snapshot support"

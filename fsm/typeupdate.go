@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -103,7 +104,7 @@ func (tx *Tx) checkShareAllowsSpecs(s *cairn.Share, old, row *cairn.ShareType) e
 	if why := tx.ImmutableSpecChangeReason(s, row); why != "" {
 		return wrapf(cairn.ErrInUse, "%s: has the type, and %s", s.Ref(), why)
 	}
-	if err := tx.checkTypeCompatible(s, row); err != nil {
+	if err := cmp.Or(tx.checkTypeCompatible(s, row), tx.checkWritableTypeChange(s, row)); err != nil {
 		return err
 	}
 	replicas := slices.Collect(tx.ReplicasOf(s.ID))

@@ -15,6 +15,7 @@ func parseUpdateType(s *story, a *args) Command {
 	row.Replication = cairn.ReplicationType(a.takeValue("replication", string(row.Replication)))
 	row.Failover = cairn.FailoverPolicy(a.takeValue("failover", string(row.Failover)))
 	row.Snapshots = row.Snapshots && !a.hasFlag("no-snapshots")
+	row.HasWritableReplicas = a.hasFlag("writable") || row.HasWritableReplicas
 	row.Private, row.Projects = a.hasFlag("private"), nil
 	for project := range strings.FieldsFuncSeq(a.takeValue("projects", ""), func(r rune) bool { return r == ',' }) {
 		row.Projects = append(row.Projects, cairn.ProjectID(project))

@@ -155,6 +155,7 @@ var verbs = map[string]func(*story, *args) Command{
 			MaxRPO: a.takeInt("max-rpo") * second, RebuildAfter: a.takeInt("rebuild-after") * second,
 			Snapshots: a.hasFlag("snapshots"), Clone: a.hasFlag("clone"), Revert: a.hasFlag("revert"), MountSnapshots: a.hasFlag("mount"),
 			Specs: a.takePrefixed("spec"), DisplayName: a.takeValue("display", ""), Private: a.hasFlag("private"),
+			HasWritableReplicas: a.hasFlag("writable"),
 		}}
 	},
 	"update-type": parseUpdateType,

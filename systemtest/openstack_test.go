@@ -107,6 +107,28 @@ sed -i -E 's/^(run_manage_unmanage.*|manage_volume|manage_snapshot) = true/\1 = 
 	})
 }
 
+// TestTempestWithWritableReplicas runs Manila's tests of replication with replication_type=writable.
+func TestTempestWithWritableReplicas(t *testing.T) {
+	withOpenStackClients(t, time.Hour, func(t *testing.T) {
+		if err := syscall.Mount("tmpfs", "/run", "tmpfs", 0, ""); err != nil {
+			t.Fatal(err)
+		}
+		runShell(t, t.TempDir(), "ip link add lan up type bridge; ip address add 10.77.0.1/24 dev lan")
+		dir, _ := startTempestCloud(t, "dir", "", "", "")
+		// The tests of snapshots and of resync wait for in_sync, which no writable replica ever is.
+		// Unlike real nodes, these share their ports, so two may choose one for new NFS servers.
+		runShell(t, dir, `cairn address-range add lan 10.77.0.10-10.77.0.250/24
+mkdir plugin
+cp -a /usr/lib/python3/dist-packages/manila_tempest_tests plugin
+sed -i 's/^REPLICATION_STATE_IN_SYNC = .*/REPLICATION_STATE_IN_SYNC = "active"/' plugin/*/common/constants.py
+sed -i -E 's/^(run_manage_unmanage.*) = true/\1 = false/; s/= readable/= writable/; /^\[share\]/a run_shrink_tests = false' tempest.conf
+sed -i '/^\[share\]/a share_creation_retry_number = 3' tempest.conf`,
+			"CAIRN_CONFIG="+dir+"/admin.toml")
+		t.Setenv("PYTHONPATH", dir+"/plugin")
+		runTempest(t, dir, manilaTests+`.*(test_replication|_replica)`, "")
+	})
+}
+
 func runTempestSuites(t *testing.T, dir string, exclusions ...string) {
 	for _, suite := range []struct{ name, all, sample string }{
 		{"manila", manilaTests, `\.(test_shares|test_metadata|test_microversions|test_revert_to_snapshot|test_share_types|test_share_groups|test_user_messages|test_access_rules_metadata|test_quotas_negative)\.`},

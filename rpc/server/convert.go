@@ -185,6 +185,7 @@ func replicaPB(v *fsm.View, r *cairn.Replica) *pb.Replica {
 	if isMirror(v, r) {
 		out.Mirror = mirrorPB(r, nil)
 	}
+	describeWritableReplica(v, r, out)
 	return out
 }
 

@@ -77,10 +77,14 @@ func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 	if err := checkMetadata(t.GetSpecs()); err != nil {
 		return row, fmt.Errorf("extra specs: %w", err)
 	}
-	for _, key := range slices.Sorted(maps.Keys(t.GetSpecs())) {
-		if err := parseExtraSpec(&row, key, t.GetSpecs()[key]); err != nil {
+	specs := cairn.WithWritableDefaults(t.GetSpecs())
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		if err := parseExtraSpec(&row, key, specs[key]); err != nil {
 			return row, err
 		}
+	}
+	if row.Replication == cairn.ReplicationWritable {
+		row.Replication, row.HasWritableReplicas = cairn.ReplicationSync, true
 	}
 	if row.Replication == cairn.ReplicationNone && row.DefaultReplicas() > 1 {
 		return row, fmt.Errorf("extra spec %s: needs a replication_type: %w", cairn.SpecDefaultReplicas, cairn.ErrInvalid)
@@ -173,7 +177,7 @@ var commonSpecs = []string{cairn.SpecBin, cairn.SpecMemberPromotion, cairn.SpecD
 
 // allowedSpecValues lists the valid values of enumerated extra specs.
 var allowedSpecValues = map[string][]string{
-	"replication_type": {"", string(cairn.ReplicationReadable), string(cairn.ReplicationDR), string(cairn.ReplicationSync)},
+	"replication_type": {"", string(cairn.ReplicationReadable), string(cairn.ReplicationDR), string(cairn.ReplicationSync), string(cairn.ReplicationWritable)},
 	"failover":         {"", string(cairn.FailoverManual), string(cairn.FailoverAuto)},
 }
 
@@ -221,6 +225,9 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	}
 	if t.Replication == cairn.ReplicationNone && v.OffersReplicas(t) {
 		specs["replication_type"] = string(cairn.ReplicationDR)
+	}
+	if t.HasWritableReplicas {
+		specs["replication_type"] = string(cairn.ReplicationWritable)
 	}
 	for key, length := range durationSpecFields(t) {
 		if *length > 0 {

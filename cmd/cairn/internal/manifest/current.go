@@ -174,5 +174,5 @@ func normalizeExtraSpecs(specs map[string]string) map[string]string {
 			normal[key] = strings.Replace(value, "<is> True", "true", 1)
 		}
 	}
-	return normal
+	return cairn.WithWritableDefaults(normal)
 }

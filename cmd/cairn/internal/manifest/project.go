@@ -117,7 +117,7 @@ func (p *projectPlanner) planShare(want, have *share) {
 // no desired number, and add only mirrors.
 func (t *shareType) addsReplicasTo(live *pb.Share) bool {
 	hasStandbys := cmp.Or(t.specs[cairn.SpecDefaultReplicas], "1") != "1"
-	return t.specs["replication_type"] == string(cairn.ReplicationSync) || hasStandbys && live.GetDesiredReplicas() > 0
+	return cairn.ReplicationType(t.specs["replication_type"]).IsSynchronous() || hasStandbys && live.GetDesiredReplicas() > 0
 }
 
 // isShareBusy reports whether a share is unavailable or has a running task. A running move to

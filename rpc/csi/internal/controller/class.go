@@ -113,7 +113,7 @@ func (s *Service) typeSpecs(ctx context.Context, name string) (map[string]string
 }
 
 func isSynchronous(specs map[string]string) bool {
-	return specs["replication_type"] == string(cairn.ReplicationSync)
+	return cairn.ReplicationType(specs["replication_type"]).IsSynchronous()
 }
 
 // checkCapabilities returns an error unless a volume with that protocol and type supports all

@@ -92,6 +92,9 @@ func replicaStatus(share *pb.Share, replica *pb.Replica) string {
 
 func replicaStateDisplay(share *pb.Share, replica *pb.Replica) resource.Display {
 	state := replica.GetState()
+	if isActiveMirror(replica) {
+		state = string(cairn.ReplicaActive)
+	}
 	// Clients take "active" for the end of a promotion, but the role changes before the share is
 	// served again.
 	if isBeingPromoted(share, replica) {
@@ -125,7 +128,7 @@ func newReplicaView(share *pb.Share, replica *pb.Replica) replicaView {
 	return replicaView{
 		ID: replica.GetId(), ShareID: share.GetId(), Status: replicaStatus(share, replica), State: replicaState(share, replica),
 		AvailabilityZone: resource.AvailabilityZone(replica.GetZone()), CreatedAt: rest.TimeOf(replica.GetCreatedAt()),
-		Host: resource.Host(replica.GetNode(), replica.GetPool()), RulesAreReadOnly: len(replica.GetLocations()) > 0,
+		Host: resource.Host(replica.GetNode(), replica.GetPool()), RulesAreReadOnly: len(replica.GetLocations()) > 0 && !isWritable(replica),
 		ShareNetworkID: rest.Nullable(share.GetNetworkId()), ShareServerID: shareInstance{replica, share}.server(), IsActive: isActiveReplica(replica),
 	}
 }
@@ -252,6 +255,11 @@ func addReplica(r *rest.Request, request *pb.AddReplicaRequest) (*pb.AddReplicaR
 }
 
 func deleteReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest.Response, error) {
+	if isActiveReplica(replica) && isWritable(replica) {
+		if err := handOverPrimary(r, share, replica); err != nil {
+			return rest.Response{}, err
+		}
+	}
 	_, err := r.Replicas.RemoveReplica(r.Context(), &pb.RemoveReplicaRequest{Share: share.GetId(), Replica: replica.GetId()})
 	return rest.Empty(http.StatusAccepted, err)
 }
@@ -262,7 +270,9 @@ func promoteReplica(r *rest.Request, share *pb.Share, replica *pb.Replica) (rest
 		return rest.Empty(http.StatusOK, nil)
 	case view.Status != "available":
 		return rest.Response{}, rest.BadRequest("share replica %s: is %s, not available", view.ID, view.Status)
-	case view.State != string(cairn.ReplicaInSync) && !r.Caller.Admin:
+	case isActiveMirror(replica) && share.GetFault() == nil: // Moving the primary would only pause the clients.
+		return rest.Reply(http.StatusAccepted, "share_replica", view)
+	case view.State != string(cairn.ReplicaInSync) && !isActiveMirror(replica) && !r.Caller.Admin:
 		return rest.Response{}, rest.Forbidden("share replica %s: is %s; promoting it needs the role admin", view.ID, view.State)
 	}
 	request := &pb.PromoteShareRequest{Share: share.GetId(), Replica: replica.GetId()}
@@ -309,7 +319,11 @@ func resetReplicaState(r *rest.Request, share *pb.Share, replica *pb.Replica) (r
 	if !slices.Contains([]string{"active", "in_sync", "out_of_sync", "error"}, body.State) {
 		return rest.Response{}, rest.BadRequest("replica_state %.40q: want active, in_sync, out_of_sync or error", body.State)
 	}
-	return rest.Empty(http.StatusAccepted, replicaStateDisplay(share, replica).Reset(r, replica.GetId(), body.State))
+	display := replicaStateDisplay(share, replica)
+	if body.State == string(cairn.ReplicaActive) && isWritable(replica) && display.Real != body.State {
+		return rest.Response{}, rest.BadRequest("share replica %s: is %s; it becomes active when it has caught up", replica.GetId(), display.Real)
+	}
+	return rest.Empty(http.StatusAccepted, display.Reset(r, replica.GetId(), body.State))
 }
 
 type replicaLocationView struct {

@@ -52,17 +52,20 @@ func (i shareInstance) isMoveTarget() bool {
 	return isMoving(i.share) && i.share.GetMove().GetReplica() == i.GetId() && !i.isActive()
 }
 
-// server returns the instance's share server. A standby has none.
+// server returns the instance's share server. A standby has none, unless it is writable.
 func (i shareInstance) server() rest.Nullable {
-	if i.isActive() {
+	if i.isActive() || isWritable(i.Replica) {
 		return rest.Nullable(i.share.GetServerId())
 	}
 	return ""
 }
 
 func (i shareInstance) locations() []*pb.ExportLocation {
-	if i.isActive() {
-		return stableLocations(i.share)
+	switch {
+	case isWritable(i.Replica):
+		return stableLocations(i.share, i.GetLocations())
+	case i.isActive():
+		return stableLocations(i.share, i.share.GetLocations())
 	}
 	return i.GetLocations()
 }
@@ -168,10 +171,10 @@ func forceDeleteShareInstance(r *rest.Request) (rest.Response, error) {
 	i, err := findShareInstance(r)
 	switch {
 	case err != nil:
-	case i.isActive():
+	case i.isActive() && !slices.ContainsFunc(i.share.GetReplicas(), isActiveMirror):
 		err = removeShare(r, i.share)
 	default:
-		_, err = r.Replicas.RemoveReplica(r.Context(), &pb.RemoveReplicaRequest{Share: i.share.GetId(), Replica: i.GetId()})
+		return deleteReplica(r, i.share, i.Replica)
 	}
 	return rest.Empty(http.StatusAccepted, err)
 }

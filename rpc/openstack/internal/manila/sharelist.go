@@ -64,7 +64,7 @@ func selectShareViews(r *rest.Request) ([]shareView, error) {
 	}
 	views := make([]shareView, 0, len(shares))
 	for _, s := range shares {
-		if containsEntries(s.GetMetadata(), metadata) && matchesLocationFilter(r, stableLocations(s)) {
+		if containsEntries(s.GetMetadata(), metadata) && matchesLocationFilter(r, stableLocations(s, s.GetLocations())) {
 			views = append(views, newShareView(r, s, types[s.GetTypeId()]))
 		}
 	}

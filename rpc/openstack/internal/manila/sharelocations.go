@@ -44,7 +44,7 @@ func findShareLocations(r *rest.Request) (views []shareLocationView, _ error) {
 		return nil, rest.Forbidden("share %s: is not a share of this project", id)
 	}
 	for _, i := range instancesOfShare(s) {
-		if i.isActive() || r.Version < 47 && !i.isMoveTarget() {
+		if i.isActive() || (isActiveMirror(i.Replica) || r.Version < 47) && !i.isMoveTarget() {
 			views = append(views, i.locationViews()...)
 		}
 	}

@@ -76,7 +76,7 @@ func newShareView(r *rest.Request, s *pb.Share, t *pb.ShareType) shareView {
 		v.Host, v.Zone = rest.Nullable(shareHost(s)), rest.Nullable(resource.AvailabilityZone(s.GetZone()))
 	}
 	if r.Version < 9 {
-		v.Location, v.Locations = sharePaths(stableLocations(s))
+		v.Location, v.Locations = sharePaths(stableLocations(s, s.GetLocations()))
 	}
 	if v.SoftDeleted = isSoftDeleted(s); v.SoftDeleted {
 		v.PurgeAt = rest.TimeOf(s.GetRestorableUntil())
@@ -159,6 +159,9 @@ func includedReplicas(s *pb.Share, t *pb.ShareType) int {
 		return max(int(s.GetDesiredReplicas()), len(s.GetReplicas()))
 	}
 	row := cairn.ShareType{Replication: cairn.ReplicationType(t.GetSpecs()["replication_type"]), Specs: t.GetSpecs()}
+	if row.Replication.IsSynchronous() {
+		row.Replication = cairn.ReplicationSync
+	}
 	return row.DefaultReplicas()
 }
 
@@ -185,9 +188,9 @@ func exportPath(url string) string {
 
 // stableLocations omits the locations that end in the share's name instead of its ID. Manila's
 // clients store a location, and expect it to outlast a rename.
-func stableLocations(s *pb.Share) (stable []*pb.ExportLocation) {
+func stableLocations(s *pb.Share, all []*pb.ExportLocation) (stable []*pb.ExportLocation) {
 	hasNames := s.GetProtocol() == string(cairn.ProtocolNFS) || s.GetProtocol() == string(cairn.ProtocolSMB)
-	for _, l := range s.GetLocations() {
+	for _, l := range all {
 		if !hasNames || l.GetPreferred() || strings.HasSuffix(l.GetUrl(), "/"+s.GetId()) {
 			stable = append(stable, l)
 		}

@@ -67,6 +67,7 @@ func capabilitiesOf(format cairn.Format) map[string]capability {
 	}
 	all["share_backend_name"] = name
 	all["replication_type"] = driverCapability(cairn.CapReplicate, string(cairn.ReplicationReadable), nil)
+	all[writableCapability] = volumeShareCapability()
 	// All replicas of a share are on pools with one driver.
 	all["replication_domain"] = all["driver"]
 	all["sg_consistent_snapshot_support"] = driverCapability(cairn.CapGroupSnapshot, "host", nil)
@@ -105,6 +106,24 @@ func driverCapability(feature cairn.Capability, with, without any) capability {
 			return fmt.Sprintf("%q in pool.capabilities", feature)
 		}
 		return fmt.Sprintf("%q not in pool.capabilities", feature)
+	}}
+}
+
+// writableCapability is true for the pools that can have replicas of replication_type=writable.
+const writableCapability = "writable_replica_support"
+
+// volumeShareCapability is true for the pools that can serve mirrored shares over some protocol.
+func volumeShareCapability() capability {
+	nfs, smb := cairn.ProtocolNFS.VolumeCapability(), cairn.ProtocolSMB.VolumeCapability()
+	value := func(p *pb.Pool) any {
+		return slices.Contains(p.GetCapabilities(), string(nfs)) || slices.Contains(p.GetCapabilities(), string(smb))
+	}
+	return capability{value, func(q requirement) string {
+		with, without := q.isMetBy(true), q.isMetBy(false)
+		if with == without {
+			return strconv.FormatBool(with)
+		}
+		return fmt.Sprintf("(%q in pool.capabilities || %q in pool.capabilities) == %t", nfs, smb, with)
 	}}
 }
 

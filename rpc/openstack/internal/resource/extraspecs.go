@@ -170,6 +170,9 @@ func translateSettings(format cairn.Format, specs, annotations map[string]string
 		settings[key] = strconv.FormatBool(isOn(key, isDefault) && isOn(SnapshotsSpec, isVolume))
 	}
 	switch kind := cairn.ReplicationType(specs[replicationSpec]); {
+	case !isVolume && kind == cairn.ReplicationWritable:
+		settings[replicationSpec] = string(kind)
+		settings = cairn.WithWritableDefaults(settings)
 	case !isVolume && isOn(synchronousSpec, false):
 		settings[replicationSpec] = string(cairn.ReplicationSync)
 	case kind == cairn.ReplicationDR || kind == cairn.ReplicationReadable && !isVolume || kind == cairn.ReplicationSync && isVolume:

@@ -15,7 +15,7 @@ import (
 // the scheduler's list shows for the type.
 func TestPlacementAgreesWithPoolLists(t *testing.T) {
 	pools := []*pb.Pool{
-		{Name: "n/Fast", Node: "n", Driver: "zfs", Total: 100 * gib, Capabilities: []string{"snapshot", "replicate"}, Protocols: []string{"nfs", "smb", "iscsi"}},
+		{Name: "n/Fast", Node: "n", Driver: "zfs", Total: 100 * gib, Capabilities: []string{"snapshot", "replicate", "volume_smb"}, Protocols: []string{"nfs", "smb", "iscsi"}},
 		{Name: "n/bulk", Node: "n", Driver: "lvm", Total: 900 * gib, Capabilities: []string{"thick"}, Protocols: []string{"nfs", "iscsi"}},
 	}
 	for _, c := range []struct {
@@ -47,7 +47,9 @@ func TestPlacementAgreesWithPoolLists(t *testing.T) {
 		{"files", "snapshot_support", "True", "Fast"},
 		{"files", "snapshot_support", "False", "Fast bulk"},
 		{"files", "replication_type", "dr", "Fast"},
-		{"files", "replication_type", "writable", ""},
+		{"files", "replication_type", "writable", "Fast"},
+		{"files", "writable_replica_support", "<is> False", "bulk"},
+		{"block", "replication_type", "writable", ""},
 		{"files", "driver", "lvm", "bulk"},
 		{"block", "storage_protocol", "iSCSI", "Fast bulk"},
 		{"block", "storage_protocol", "FC", ""},
@@ -71,6 +73,8 @@ func TestPlacementAgreesWithPoolLists(t *testing.T) {
 			}}}
 			if c.format == cairn.FormatBlock {
 				request.Protocol = cairn.ProtocolISCSI
+			} else if request.Type.Replication == cairn.ReplicationWritable {
+				request.Type.Format, request.Type.Replication, request.Protocol = c.format, cairn.ReplicationSync, cairn.ProtocolSMB
 			}
 			var listed, placed []string
 			for _, p := range pools {

@@ -28,6 +28,8 @@ func parseRequirement(key, text string) (q requirement, ok bool) {
 	switch {
 	case key == "provisioning:type":
 		return requirement{capability: "thin_provisioning", operands: []string{strconv.FormatBool(text != "thick")}}, true
+	case key == replicationSpec && text == string(cairn.ReplicationWritable): // A pool reports only one replication_type.
+		return requirement{capability: writableCapability, operands: []string{"true"}}, true
 	case name == manilaZonesSpec || !isScoped && (strings.Contains(key, ":") || isSetting(key) && key != "driver"):
 		return q, false
 	}

@@ -31,7 +31,8 @@ type ShareType struct {
 	// "files" or "block".
 	Format string `protobuf:"bytes,3,opt,name=format,proto3" json:"format,omitempty"`
 	// Extra specs: driver; replication_type (readable: clients can read standbys over WebDAV; dr:
-	// they cannot); failover (manual or auto); max_rpo (a duration such as 30s: the most recent
+	// they cannot; sync: they have every write; writable: like sync, and each has the locations of
+	// its share); failover (manual or auto); max_rpo (a duration such as 30s: the most recent
 	// writes that an automatic failover may lose); and the booleans snapshot_support,
 	// create_share_from_snapshot_support, revert_to_snapshot_support and mount_snapshot_support.
 	// Driver-specific keys need the driver's prefix, such as zfs:compression.

@@ -794,6 +794,8 @@ type Replica struct {
 	// Where clients can read a standby. It serves a point-in-time view that advances as newer sync
 	// points arrive. Empty unless replication_type is readable and the standby has data to serve.
 	// These locations stay read-only even after the replica becomes active.
+	// With replication_type writable, every replica instead has its share's writable locations, while
+	// the share has a service address or a share server.
 	Locations []*ExportLocation `protobuf:"bytes,8,rep,name=locations,proto3" json:"locations,omitempty"`
 	// Milliseconds since the standby was last known to match the active replica. Absent if it was not
 	// requested or is unknown.
