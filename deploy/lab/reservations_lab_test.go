@@ -16,8 +16,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
 
-// TestLabISCSIReservations fences one of two Linux hosts, which stay logged in while the volume's
-// server is killed and restarted.
+// TestLabISCSIReservations fences one of two Linux hosts, which stay logged in while the volume
+// changes its primary. Both servers use the guest's only LIO, and one that starts removes all
+// targets. So the restarts precede the second replica.
 func TestLabISCSIReservations(t *testing.T) {
 	s := &lan{operator: &operator{T: t}, share: "volume/db", servers: 2, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
 	runCommand(t, "modprobe", "-a", "nbd", "target_core_iblock")
@@ -59,6 +60,21 @@ func TestLabISCSIReservations(t *testing.T) {
 	persist(loser, "--reserve --param-rk=2 --prout-type=1")
 	mustSucceed(t, errors.Join(first.Stop(t.Context()), s.cluster.Revive(t.Context(), first)))
 	expectFence("restart", loser, winner)
+
+	s.runCLIWhenReachable("volume", "move", "db", "--to", "n2/data", "--timeout", "5m")
+	expectFence("move", loser, winner)
+
+	s.runCLIWhenReachable("replica", "add", s.share, "--zone", "zone-n1", "--timeout", "5m")
+	s.promoteMirror(s.share, first)
+	expectFence("promotion", loser, winner)
+
+	runCommand(t, "iscsiadm", "-m", "node", "--logoutall", "all")
+	s.runCLIWhenReachable("volume", "detach", "db", "--host", "loser", "--timeout", "5m")
+	s.runCLIWhenReachable("volume", "detach", "db", "--host", "winner", "--timeout", "5m")
+	runCommand(t, "dd", "if=/dev/zero", "of="+s.logInAs("successor"), "count=1", "oflag=direct")
+	runCommand(t, "iscsiadm", "-m", "node", "--logoutall", "all")
+	// The kernel's target would keep the node's network namespace alive.
+	s.runCLIWhenReachable("volume", "detach", "db", "--host", "successor", "--timeout", "5m")
 }
 
 // logInAs attaches the volume to a host with an initiator name of its own, and returns its disk.
