@@ -21,7 +21,10 @@ type Connector struct {
 	// Initiator is set.
 	IsRelayed bool
 	Initiator Initiator
-	// QEMU returns the options of a disk. It names its objects after id.
+	// Commands returns the lines with which a host's shell connects. It is nil if a URL suffices.
+	Commands func(to *pb.ConnectionData, quote func(string) string) (string, error)
+	// QEMU returns the options of a disk. It names its objects after id. QEMU and Libvirt are nil
+	// for a protocol with Traits.Multipath, whose guests need a device of the kernel.
 	QEMU func(d Disk, id, tlsDir string) QEMUOptions
 	// Libvirt returns the source element of a disk.
 	Libvirt func(d Disk) LibvirtSource
@@ -32,6 +35,7 @@ type Connector struct {
 // All returns the connectors of all block protocols, except those with Traits.PortNames.
 func All() []Connector {
 	return []Connector{
+		{Protocol: cairn.ProtocolNVMe, Initiator: kernelNVMe{}, Commands: nvmeCommands, WithTarget: withNVMeTarget},
 		{Protocol: cairn.ProtocolNBD, IsRelayed: true, QEMU: nbdForQEMU, Libvirt: nbdForLibvirt, WithTarget: withNBDTarget},
 		{Protocol: cairn.ProtocolISCSI, Initiator: openISCSI{"", iscsi.TargetsOf}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},
 		// QEMU uses TCP, which every portal of iSER accepts too.

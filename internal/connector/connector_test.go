@@ -13,7 +13,7 @@ func TestEveryBlockProtocolHasCompleteConnector(t *testing.T) {
 			continue
 		}
 		c, err := For(&pb.Attachment{Connection: &pb.Connection{DriverVolumeType: string(protocol)}})
-		if err != nil || c.IsRelayed == (c.Initiator != nil) || c.QEMU == nil || c.Libvirt == nil || c.WithTarget == nil {
+		if err != nil || c.IsRelayed == (c.Initiator != nil) || (c.QEMU == nil || c.Libvirt == nil) != protocol.Traits().Multipath || c.WithTarget == nil {
 			t.Errorf("connector of %s: %+v, %v", protocol, c, err)
 		}
 	}

@@ -1,5 +1,5 @@
-// Package attach exposes an attached volume as a local block device, over NBD or iSCSI. It requires
-// root.
+// Package attach exposes an attached volume as a local block device, over NBD, iSCSI or NVMe/TCP.
+// It requires root.
 //
 // The caller creates the attachment with VolumeService.AttachVolume, and removes it after
 // Disconnect. For an attached snapshot, the functions take its ID in place of the volume's.
@@ -20,6 +20,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/drivers/tool"
 	"github.com/cairn-storage/cairn/internal/connector"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -36,6 +37,7 @@ const exitTimeout = 10 * time.Second
 // An NBD device needs a relay process that outlives the caller. Connect starts it by running this
 // executable with relayArgs. That process must run [Relay.Serve] for the attachment, and print the
 // device path as its first line. For an iSCSI device, that process makes requests outlast an outage.
+// For an NVMe device, it connects the paths to new nodes.
 func Connect(ctx context.Context, attachment *pb.Attachment, relayArgs []string) (device string, err error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -60,6 +62,11 @@ func connect(ctx context.Context, attachment *pb.Attachment, prepare func() erro
 		c, err := connector.For(attachment)
 		if err != nil {
 			return "", err
+		}
+		if c.Protocol.Traits().Multipath {
+			if err := kernelhost.NewDisk(cairn.ShareID(attachment.GetVolume())).Claim(ctx, attachment.GetId()); err != nil {
+				return "", err
+			}
 		}
 		if !c.IsRelayed {
 			if err := prepare(); err != nil {
@@ -142,6 +149,9 @@ func Refresh(volume, device string) error {
 	case relay.pid > 0:
 		return syscall.Kill(relay.pid, refreshSignal)
 	}
+	if kernelhost.IsDevice(device) {
+		return nil // The target announces a new size.
+	}
 	return disk.Rescan(device)
 }
 
@@ -162,12 +172,19 @@ func Disconnect(ctx context.Context, volume string) error {
 			return err
 		}
 	}
-	return DisconnectWithoutFlush(ctx, volume)
+	return disconnect(ctx, volume)
 }
 
-// DisconnectWithoutFlush is like Disconnect, but does not wait for the server of an NBD volume.
-// Writes that the device's user has not flushed may be lost, as in a power failure.
+// DisconnectWithoutFlush is like Disconnect, but does not wait for the server of an NBD or NVMe
+// volume. Writes that the device's user has not flushed may be lost, as in a power failure.
 func DisconnectWithoutFlush(ctx context.Context, volume string) error {
+	if err := kernelhost.NewDisk(cairn.ShareID(volume)).Remove(ctx); err != nil {
+		return err
+	}
+	return disconnect(ctx, volume)
+}
+
+func disconnect(ctx context.Context, volume string) error {
 	device, err := disk.Find(volume)
 	if err != nil {
 		return err

@@ -28,6 +28,9 @@ func StablePath(id string) string { return linkPrefix + id }
 // rulePath sorts before udev's rules for storage, which start at 60.
 func rulePath(id string) string { return rulesDir + "/58-cairn-" + id + ".rules" }
 
+// guestRule turns blkid off. Without its result, no rule activates LVM, RAID or btrfs.
+const guestRule = `ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"` + "\n"
+
 // udevRule returns the rules for a disk. systemd mounts only links that udev knows, and udev removes
 // the link if the device becomes another disk.
 func udevRule(id string, isForGuest bool) string {
@@ -35,6 +38,7 @@ func udevRule(id string, isForGuest bool) string {
 SUBSYSTEM!="block", GOTO="end"
 KERNEL=="nbd*", ATTRS{backend}=="@", GOTO="match"
 KERNEL=="loop*", ATTRS{loop/backing_file}=="*cairn-@-*", GOTO="match"
+KERNEL=="nvme*", ATTRS{uuid}=="@", GOTO="match"
 KERNEL!="sd*", GOTO="end"
 IMPORT{builtin}="path_id"
 ENV{ID_PATH}!="ip-*-iscsi-*@*", GOTO="end"
@@ -42,8 +46,8 @@ LABEL="match"
 ENV{DEVTYPE}=="disk", SYMLINK+="disk/by-id/cairn-@"
 ENV{DEVTYPE}=="partition", SYMLINK+="disk/by-id/cairn-@-part%n"
 `
-	if isForGuest { // Without the result of blkid, no rule activates LVM, RAID or btrfs.
-		rule += `ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"` + "\n"
+	if isForGuest {
+		rule += guestRule
 	}
 	return strings.ReplaceAll(rule, "@", id) + `LABEL="end"` + "\n"
 }
@@ -60,7 +64,7 @@ func prepareLink(ctx context.Context, id string, isForGuest bool) error {
 	}
 	rule := udevRule(id, isForGuest)
 	old, err := files.ReadFile(rulePath(id))
-	if string(old) == rule || string(old) == udevRule(id, true) {
+	if string(old) == rule || strings.Contains(string(old), guestRule) {
 		return nil
 	}
 	if err == nil {

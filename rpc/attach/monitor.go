@@ -80,7 +80,7 @@ func (r *Relay) monitorISCSI(ctx context.Context, device string) error {
 			if failures++; failures%checksPerQuery != 0 {
 				continue
 			}
-			if err := r.checkAttached(running); errors.Is(err, cairn.ErrNotFound) {
+			if _, err := r.queryOwnAttachment(running); errors.Is(err, cairn.ErrNotFound) {
 				return errors.Join(err, r.abortISCSI(ctx, d))
 			} else if failures == checksPerQuery {
 				slog.Warn("requests wait for the iSCSI target", "volume", r.Volume, "query", err)
@@ -118,17 +118,16 @@ func (r *Relay) abortISCSI(ctx context.Context, d disk.ISCSIDevice) error {
 	return errors.Join(removeLink(r.Volume), d.Abort(ctx))
 }
 
-// checkAttached returns cairn.ErrNotFound if the attachment has been removed or fenced.
-func (r *Relay) checkAttached(ctx context.Context) error {
+// queryOwnAttachment returns cairn.ErrNotFound if the attachment has been removed or fenced.
+func (r *Relay) queryOwnAttachment(ctx context.Context) (*pb.Attachment, error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
 	all, err := r.listAttachments(ctx)
 	if err != nil {
 		r.reloadAfterFailure(ctx)
-		return err
+		return nil, err
 	}
-	_, err = r.selectAttachment(all)
-	return err
+	return r.selectAttachment(all)
 }
 
 // tuneZeroing disables WRITE SAME for a synchronous volume at tgtd, which would replicate each sector

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 )
 
 // record describes the relay of a volume. Its file contains the attachment's ID, and the relay
@@ -79,10 +80,10 @@ func removeRecord(volume string) error {
 }
 
 // Orphan is an NBD device whose relay has died. Its requests wait for ten minutes, during which
-// Connect can start another relay.
+// Connect can start another relay. It can also be an NVMe device whose monitor has died.
 type Orphan struct{ Volume, Attachment string }
 
-// ListOrphans returns the NBD devices of this machine that wait for a relay.
+// ListOrphans returns the devices of this machine that wait for a relay or a monitor.
 func ListOrphans() (orphans []Orphan, err error) {
 	paths, err := filepath.Glob(recordPath("*"))
 	if err != nil {
@@ -105,5 +106,9 @@ func ListOrphans() (orphans []Orphan, err error) {
 			orphans = append(orphans, Orphan{volume, relay.attachment})
 		}
 	}
-	return orphans, nil
+	unmonitored, err := kernelhost.ListUnmonitored()
+	for volume, attachment := range unmonitored {
+		orphans = append(orphans, Orphan{string(volume), attachment})
+	}
+	return orphans, err
 }

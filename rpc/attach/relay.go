@@ -18,6 +18,7 @@ import (
 	"github.com/cairn-storage/cairn/drivers/disk"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
 	"github.com/cairn-storage/cairn/internal/connector"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -58,12 +59,18 @@ type Relay struct {
 
 // Serve creates the device or resumes the existing one. It returns nil when the device is
 // disconnected, and cairn.ErrNotFound when the attachment has been removed. If the volume has an
-// iSCSI device, Serve only monitors it.
+// iSCSI or NVMe device, Serve only monitors it.
 func (r *Relay) Serve(ctx context.Context) error {
 	if err := r.reloadConfig(); err != nil {
 		return err
 	}
 	defer func() { _ = r.cluster.Load().Close() }()
+	multipath := kernelhost.NewDisk(cairn.ShareID(r.Volume))
+	if device, err := multipath.Device(); err != nil {
+		return err
+	} else if device != "" {
+		return r.monitorPaths(ctx, multipath, device)
+	}
 	if device, err := findISCSI(r.Volume); err != nil {
 		return err
 	} else if device != "" {

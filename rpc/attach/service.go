@@ -11,6 +11,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/internal/connector"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 	"github.com/cairn-storage/cairn/rpc/client"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -85,6 +86,10 @@ func (s *Service) serve(ctx context.Context) error {
 		return s.publish(device)
 	}
 	if err := s.Relay.Serve(ctx); err != nil || device == "" {
+		return err
+	}
+	// A later connection of an NVMe disk must be able to start the unit, and so a new monitor.
+	if left, err := Find(s.Relay.Volume); kernelhost.IsDevice(device) && left == "" {
 		return err
 	}
 	<-ctx.Done()
@@ -223,6 +228,7 @@ func selectUsable(all *pb.ListAttachmentsResponse, id string) (_ *pb.Attachment,
 // block a shutdown.
 func (s *Service) watch(ctx context.Context, end context.CancelCauseFunc) {
 	id, progress := s.Relay.Volume, stallDetector{}
+	multipath := kernelhost.NewDisk(cairn.ShareID(id))
 	for sleep(ctx, watchInterval) == nil {
 		// After an error, the next round tries again.
 		if text, _, err := readUnit(id); err == nil && text == "" {
@@ -230,7 +236,7 @@ func (s *Service) watch(ctx context.Context, end context.CancelCauseFunc) {
 				end(errReleased)
 			}
 		}
-		if progress.observe(readActivity(StablePath(id)), time.Now()) && isShuttingDown(ctx) {
+		if progress.observe(readDiskActivity(id, multipath), time.Now()) && isShuttingDown(ctx) {
 			s.Log(fmt.Sprintf("the cluster has not responded for %s, and the machine is shutting down; the disk's requests fail now", stallTimeout))
 			if err := abort(ctx, id); err != nil {
 				s.Log(err.Error())

@@ -100,12 +100,15 @@ func (a *App) resolveHost(explicit string) (string, error) {
 	return host, nil
 }
 
-// resolveInitiator returns the iSCSI initiator name for an attachment. An explicit name takes
-// precedence. Otherwise, for an iSCSI volume, it returns this machine's initiator name, or an error
-// if host is another machine.
+// resolveInitiator returns the initiator name for an attachment. An explicit name takes precedence.
+// Otherwise, if the protocol has names, it returns this machine's initiator name, or an error if
+// host is another machine.
 func (a *App) resolveInitiator(volume *pb.Share, host, explicit string) (string, error) {
 	if explicit != "" || !cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
 		return explicit, nil
+	}
+	if isMultipath(volume) {
+		return a.resolveHostNQN(volume, host)
 	}
 	if cairn.Protocol(volume.GetProtocol()).Traits().PortNames {
 		return "", usagef("%s: is served over Fibre Channel; name the ports of host %s with --initiator PORT,PORT: they are in /sys/class/fc_host/*/port_name there", shareRef(volume), host)
@@ -133,7 +136,7 @@ The URL contains the secret of the attachment: anyone who has it can read and wr
 command for the same host, the attachment keeps its secret and gets the new access level, also for programs that are connected.
 
 A volume over iSCSI is attached to one initiator of the host. -o json prints everything that the initiator needs to log in, with
-the names that Cinder uses.
+the names that Cinder uses. For a volume over NVMe, the output is not a URL, but the commands that connect all paths on the host.
 
 --format qemu prints options for QEMU's command line instead of the URL, and --format libvirt a disk element for virsh
 attach-device. Protect them like the URL. A guest survives a failover only if the volume is synchronous and has a service address.
@@ -142,7 +145,7 @@ With --here, --format libvirt prints an element for the local device instead. It
 --here connects the volume as a block device on this machine and prints the device path. It needs root, and the kernel
 module nbd or else FUSE. If the server restarts or the volume moves to another node, reads and writes wait and then continue. With
 --permanent, each boot connects the disk again until you detach it; that needs systemd. Volumes over iSCSI need open-iscsi, and wait as long as it is
-configured to.
+configured to. Volumes over NVMe need the kernel module nvme_tcp.
 
 A volume has one host at a time, unless its type has the extra spec multiattach=true. With --here --incoming, this machine
 attaches it beside its host, as the target of a live migration. Its first write detaches that host.`,
@@ -171,6 +174,9 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 				level = cairn.AccessRO
 			}
 			found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: volumes.withKindPrefix(args[0])})
+			if err == nil {
+				err = format.checkProtocol(found.GetShare(), target.isHere)
+			}
 			if err != nil {
 				return err
 			}
@@ -200,7 +206,7 @@ cairn volume attach db --host web1 --initiator iqn.1993-08.org.debian:01:f3a2`,
 	target.addFlags(cmd, "connect it as a block device on this machine and print the device path")
 	cmd.Flags().BoolVar(&isIncoming, "incoming", false, "attach it beside another host, which this machine's first write detaches")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "attach the volume read-only")
-	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` of the host (default: this machine's), or its Fibre Channel ports, separated by commas")
+	cmd.Flags().StringVar(&initiator, "initiator", "", "iSCSI `NAME` or NQN of the host (default: this machine's), or its Fibre Channel ports, separated by commas")
 	cmd.Flags().StringVar(&address, "address", "", "admit an NVMe host that cannot authenticate from this IP `ADDRESS` or network")
 	format.addFlags(cmd)
 	addDiskFlags(cmd, &disk)
@@ -240,7 +246,11 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 	if err := r.checkLevelChange(ctx, volume, in); err != nil {
 		return err
 	}
-	in.ReplaysWrites = here
+	if here {
+		if err := r.prepareLocalDisk(ctx, volume, in); err != nil {
+			return err
+		}
+	}
 	resp, err := r.attachAndWait(ctx, in)
 	if err != nil {
 		return err
@@ -265,7 +275,11 @@ func attachVolume(ctx context.Context, r *runner, volume *pb.Share, in *pb.Attac
 // printAttachment prints what a host connects to, or with here the device that it has connected.
 // listing is the command that shows the URL later.
 func (r *runner) printAttachment(ctx context.Context, ref string, attachment *pb.Attachment, here bool, format attachFormat, listing string) (err error) {
-	res, url := attachmentView.newRowResult(attachment), attachmentURL(attachment)
+	res := attachmentView.newRowResult(attachment)
+	url, err := connectionText(attachment)
+	if err != nil {
+		return err
+	}
 	if here {
 		if url, err = r.connectLocalDevice(ctx, attachment); err != nil {
 			return err

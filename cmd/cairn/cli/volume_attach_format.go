@@ -64,6 +64,15 @@ func (f attachFormat) check(r *runner, here bool) error {
 	return nil
 }
 
+// checkProtocol rejects a format that the volume's protocol lacks, before the volume is attached.
+func (f attachFormat) checkProtocol(volume *pb.Share, here bool) error {
+	if f.name == attachAsURL || here || !isMultipath(volume) {
+		return nil
+	}
+	return usagef("--format %s: QEMU cannot connect to %s, which is served over %s; on the guest's host, use --here --format libvirt, or --here --guest for a device path",
+		f.name, shareRef(volume), volume.GetProtocol())
+}
+
 const defaultDiskTarget = "vdb"
 
 // warnAboutGuestFailover warns if a volume has standbys that a guest could not reach.

@@ -17,7 +17,7 @@ import (
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// attachGuestDisk makes an NBD volume a disk of this machine for a guest that starts or arrives, and
+// attachGuestDisk makes a volume a disk of this machine for a guest that starts or arrives, and
 // returns its device. Unless isIncoming is set, it fails while another host has the volume.
 func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host string, level cairn.AccessLevel, isIncoming bool) (device string, err error) {
 	r.flags.disk.IsForGuest = true
@@ -29,9 +29,11 @@ func (r *runner) attachGuestDisk(ctx context.Context, volume *pb.Share, host str
 			return "", err
 		}
 	}
-	resp, err := r.attachAndWait(ctx, &pb.AttachVolumeRequest{
-		Volume: volume.GetId(), Project: volume.GetProject(), Host: host, Level: string(level), ReplaysWrites: true, Incoming: isIncoming,
-	})
+	in := &pb.AttachVolumeRequest{Volume: volume.GetId(), Project: volume.GetProject(), Host: host, Level: string(level), Incoming: isIncoming}
+	if err := r.prepareLocalDisk(ctx, volume, in); err != nil {
+		return "", err
+	}
+	resp, err := r.attachAndWait(ctx, in)
 	if err != nil {
 		return "", err
 	}

@@ -196,8 +196,8 @@ func (h *libvirtHook) listHosts(ctx context.Context, id string) (own *pb.Attachm
 }
 
 func (h *libvirtHook) attachVolume(ctx context.Context, volume *pb.Share, d libvirt.Disk, isIncoming bool) error {
-	if cairn.Protocol(volume.GetProtocol()).Traits().Initiators {
-		return preconditionf("%s: is served over %s; the libvirt hook needs a volume over NBD", shareRef(volume), volume.GetProtocol())
+	if cairn.Protocol(volume.GetProtocol()).Traits().Initiators && !isMultipath(volume) {
+		return preconditionf("%s: is served over %s; the libvirt hook needs a volume over NBD or NVMe", shareRef(volume), volume.GetProtocol())
 	}
 	own, others, err := h.listHosts(ctx, d.ID)
 	if err != nil {
