@@ -220,7 +220,8 @@ func (s *Server) planCreateShare(ctx context.Context, v *fsm.View, c *creation) 
 	}
 	create, _ := unwrapCreateCommand(cmd)
 	if c.isReimaged {
-		create.Reimage = s.newImportExportLease("")
+		create.Reimage = s.newImportExportLease()
+		create.Reimage.Initiator = leaseInitiator(create.Reimage, "", create.Share.Protocol)
 	}
 	if !c.IsClone() && c.Adopt == "" {
 		create.Key, err = s.newKeyFor(ctx, v.FindTypeForCreation(create.Share.Type))

@@ -19,11 +19,19 @@ const maxFailureLength = 500
 
 // newImportExportLease generates the task ID, attachment ID and secret for a volume import or
 // export.
-func (s *Server) newImportExportLease(initiator string) fsm.Lease {
+func (s *Server) newImportExportLease() fsm.Lease {
 	lease := fsm.Lease{Task: cairn.TaskID(newID()), Rule: cairn.RuleID(newID()), Duration: int64(cairn.TransferLease)}
-	lease.Initiator = cmp.Or(initiator, "iqn.2026-12.io.github.cairn-storage:"+string(lease.Task))
 	_, lease.Secret = s.attachmentSecret(lease.Rule)
 	return lease
+}
+
+// leaseInitiator returns the name that a client has requested, or one of the volume's protocol.
+func leaseInitiator(lease fsm.Lease, requested string, protocol cairn.Protocol) string {
+	prefix := "iqn"
+	if protocol.Traits().Multipath {
+		prefix = "nqn"
+	}
+	return cmp.Or(requested, prefix+".2026-12.io.github.cairn-storage:"+string(lease.Task))
 }
 
 func checkLeasesSupported(v *fsm.View) error {
@@ -52,9 +60,10 @@ func (s *volumeService) ImportVolume(ctx context.Context, req *pb.ImportVolumeRe
 		return nil, err
 	}
 	c.IsFilled = true
-	lease := s.newImportExportLease(req.GetInitiator())
+	lease := s.newImportExportLease()
 	command := func(creation fsm.Command) fsm.Command {
 		create, _ := unwrapCreateCommand(creation)
+		lease.Initiator = leaseInitiator(lease, req.GetInitiator(), create.Share.Protocol)
 		return &fsm.StartImport{Create: fsm.CreateFencedShare{Create: *create}, Lease: lease}
 	}
 	out, err := s.commitMutation(ctx, change{
@@ -94,7 +103,7 @@ func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolume
 	if err != nil {
 		return nil, err
 	}
-	lease := s.newImportExportLease(req.GetInitiator())
+	lease := s.newImportExportLease()
 	command := func(id string) fsm.Command {
 		return &fsm.StartReimage{Lease: lease, Notify: notify, AllowReserved: req.GetAllowReserved(), Update: fsm.UpdateShare{
 			ID: cairn.ShareID(id), Bootable: req.Bootable,
@@ -108,6 +117,7 @@ func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolume
 			if err != nil {
 				return nil, err
 			}
+			lease.Initiator = leaseInitiator(lease, req.GetInitiator(), volume.Protocol)
 			return command(string(volume.ID)), checkLeasesSupported(v)
 		},
 		replay: command,
@@ -121,7 +131,7 @@ func (s *volumeService) ReimageVolume(ctx context.Context, req *pb.ReimageVolume
 
 // ExportVolume creates a leased attachment through which the client reads a volume.
 func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRequest) (*pb.ExportVolumeResponse, error) {
-	lease := s.newImportExportLease(req.GetInitiator())
+	lease := s.newImportExportLease()
 	out, err := s.commitMutation(ctx, change{
 		mutation: req.GetMutation(),
 		build: func(v *fsm.View) (fsm.Command, error) {
@@ -129,6 +139,11 @@ func (s *volumeService) ExportVolume(ctx context.Context, req *pb.ExportVolumeRe
 			if err != nil {
 				return nil, err
 			}
+			if volume.Protocol.Traits().Multipath && volume.Size%cairn.DefaultSectorSize != 0 { // The image would lack the end.
+				return nil, fmt.Errorf("%s: ends inside a sector, which %s does not serve; extend it to a multiple of %d bytes first: %w",
+					volume.Ref(), volume.Protocol.Traits().Title, cairn.DefaultSectorSize, cairn.ErrPrecondition)
+			}
+			lease.Initiator = leaseInitiator(lease, req.GetInitiator(), volume.Protocol)
 			return &fsm.StartExport{Share: volume.ID, Lease: lease}, checkLeasesSupported(v)
 		},
 		replay: func(id string) fsm.Command { return &fsm.StartExport{Share: cairn.ShareID(id), Lease: lease} },

@@ -44,6 +44,7 @@ or 20 seconds after this command was killed.`,
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: the image's)")
 	cmd.Flags().StringVar(&in.Type, "type", "", "volume type (default: "+volumes.defaultType+")")
+	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access `PROTOCOL`: "+cairn.JoinProtocols(cairn.Protocols(cairn.FormatBlock))+" (default: the first one that the cluster serves)")
 	cmd.Flags().Int64Var(&in.SectorSize, "sector-size", 0, "`BYTES` in a sector of the image: 512 or 4096 (default: detect it)")
 	cmd.Flags().Var(&enumFlag{&options.Format, diskimage.Formats()}, "format", "`FORMAT` of the unpacked image (default: detect it)")
 	cmd.Flags().Var(&enumFlag{&options.Unpack, diskimage.UnpackModes()}, "unpack", "`WHEN` to unpack a file that looks packed: "+strings.Join(diskimage.UnpackModes(), ", "))
@@ -61,6 +62,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	// Unpacking can be slow and consumes stdin, so first run the checks that need no image.
 	const anySize = 1 << 20
 	probe := &pb.ImportVolumeRequest{Mutation: &pb.Mutation{DryRun: true}, Name: in.GetName(), Type: in.GetType(), Size: cmp.Or(in.GetSize(), anySize), SectorSize: in.GetSectorSize()}
+	probe.Protocol = in.GetProtocol()
 	if _, err := r.ImportVolume(ctx, probe); err != nil && !errors.Is(err, cairn.ErrCapacity) && !errors.Is(err, cairn.ErrQuota) {
 		return explainOldServerError(err)
 	}
