@@ -94,7 +94,7 @@ func initializeConnection(r *rest.Request, v volumeState) (rest.Response, error)
 	if err != nil {
 		return rest.Response{}, err
 	}
-	return rest.OK("connection_info", rest.Object{"driver_volume_type": connection.GetDriverVolumeType(), "data": connectionData(connection.GetData())})
+	return rest.OK("connection_info", rest.Object{"driver_volume_type": driverVolumeType(connection), "data": connectionData(connection.GetData())})
 }
 
 type attachRequest struct {
@@ -158,6 +158,7 @@ func (v volumeState) changeHostMode(r *rest.Request, a attachment, mode string) 
 			return err
 		}
 		request := &pb.AttachVolumeRequest{Volume: v.GetId(), Host: a.Host, Level: mode, Initiator: current.GetInitiator(), Consumer: current.GetConsumer()}
+		request.Address, request.Paths = current.GetAddress(), a.Paths
 		if _, err = r.Volumes.AttachVolume(r.Context(), request); err == nil {
 			_, err = a.waitUntilConnected(r)
 		}

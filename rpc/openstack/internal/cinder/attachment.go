@@ -46,6 +46,8 @@ type attachmentRecord struct {
 	Legacy bool `json:"legacy,omitempty"`
 	// HostName is what os-attach has named. Unlike Host, it is only displayed.
 	HostName string `json:"host_name,omitempty"`
+	// Paths is that of the request with which the host was attached.
+	Paths string `json:"paths,omitempty"`
 }
 
 // attachment is a document, or a host that was attached through Cairn's API.
@@ -139,6 +141,7 @@ func (record *attachmentRecord) markAttached() error {
 
 // connector describes a host, as os-brick does.
 type connector struct {
+	nvmeProperties
 	Host       string `json:"host"`
 	Initiator  string `json:"initiator"`
 	Mountpoint string `json:"mountpoint"`
@@ -186,10 +189,15 @@ func (a *attachment) connect(r *rest.Request, c connector) (*pb.Connection, erro
 		return nil, err
 	}
 	before, host := a.attachmentRecord, c.hostName()
+	request := &pb.AttachVolumeRequest{Volume: a.volume, Host: host, Initiator: initiator}
+	if err := c.describeHost(r, request); err != nil {
+		return nil, err
+	}
 	err = a.update(r, func(record *attachmentRecord) error {
 		if record.Host != "" && record.Host != host {
 			return rest.BadRequest("attachment %s: is connected to another host; create another attachment for this one", a.id)
 		}
+		record.Paths = request.GetPaths()
 		if record.Host, record.Device = host, cmp.Or(c.Mountpoint, record.Device); record.Status == attachmentReserved {
 			record.Status = attachmentAttaching
 		}
@@ -199,7 +207,8 @@ func (a *attachment) connect(r *rest.Request, c connector) (*pb.Connection, erro
 		return nil, err
 	}
 	if err = a.waitUntilHostIsShareable(r); err == nil {
-		_, err = r.Volumes.AttachVolume(r.Context(), &pb.AttachVolumeRequest{Volume: a.volume, Host: host, Level: a.Mode, Initiator: initiator, Consumer: a.Instance})
+		request.Level, request.Consumer = a.Mode, a.Instance
+		_, err = r.Volumes.AttachVolume(r.Context(), request)
 	}
 	if err != nil {
 		// Only a rejection proves that the host has no access.

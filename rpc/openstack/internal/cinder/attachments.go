@@ -48,7 +48,7 @@ func newAttachmentView(a attachment, connection *pb.Connection) attachmentView {
 	}
 	if connection != nil && a.Status != attachmentDetaching {
 		view.Connection = connectionData(connection.GetData())
-		view.Connection["driver_volume_type"], view.Connection["attachment_id"] = connection.GetDriverVolumeType(), a.id
+		view.Connection["driver_volume_type"], view.Connection["attachment_id"] = driverVolumeType(connection), a.id
 	}
 	return view
 }
@@ -81,6 +81,9 @@ func connectionData(d *pb.ConnectionData) rest.Object {
 		delete(data, "target_portal")
 		delete(data, "target_portals")
 		return data
+	}
+	if d.GetTargetNqn() != "" {
+		return withNVMeData(data, d)
 	}
 	if d.TargetIqn == nil {
 		data["export_name"], data["tls"] = d.GetExportName(), d.GetTls()

@@ -163,7 +163,7 @@ const PreferredVolumeProtocol = cairn.ProtocolISCSI
 // protocolNames returns the protocols of a format, the preferred one first, with OpenStack's names.
 func protocolNames(format cairn.Format) (protocols []cairn.Protocol, names []string) {
 	if format == cairn.FormatBlock {
-		return []cairn.Protocol{PreferredVolumeProtocol, cairn.ProtocolISER, cairn.ProtocolFC, cairn.ProtocolNBD}, []string{"iSCSI", "iSER", "FC", "nbd"}
+		return []cairn.Protocol{PreferredVolumeProtocol, cairn.ProtocolNVMe, cairn.ProtocolISER, cairn.ProtocolFC, cairn.ProtocolNBD}, []string{"iSCSI", "NVMe-oF", "iSER", "FC", "nbd"}
 	}
 	return []cairn.Protocol{cairn.ProtocolNFS, cairn.ProtocolSMB, cairn.ProtocolWebDAV}, []string{"NFS", "CIFS", "WEBDAV"}
 }
