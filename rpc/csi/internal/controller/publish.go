@@ -110,7 +110,12 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 		}
 	}
 	traits := cairn.Protocol(volume.GetProtocol()).Traits()
-	if traits.Initiators && node.Initiator == "" {
+	request := &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: node.ID, Level: levelOf(access), Initiator: node.Initiator, ReplaysWrites: traits.ReportsLosses}
+	if traits.Multipath {
+		if err := s.describeMultipathHost(ctx, node, request); err != nil {
+			return err
+		}
+	} else if traits.Initiators && node.Initiator == "" {
 		return fmt.Errorf("node %s: has no iSCSI initiator name; install open-iscsi there: %w", node.ID, cairn.ErrPrecondition)
 	}
 	if len(volume.GetAttachments()) == 0 {
@@ -121,7 +126,6 @@ func (s *Service) attach(ctx context.Context, volume *pb.Share, node plugin.Node
 	} else if other := volume.GetAttachments()[0].GetWho(); other != node.ID && !access.IsMultiNode {
 		return fmt.Errorf("volume %s: is %w on %s", volume.GetName(), cairn.ErrInUse, other)
 	}
-	request := &pb.AttachVolumeRequest{Volume: volume.GetId(), Host: node.ID, Level: levelOf(access), Initiator: node.Initiator, ReplaysWrites: traits.ReportsLosses}
 	if access.IsReadOnly {
 		request.Consumer = plugin.Readers
 	}

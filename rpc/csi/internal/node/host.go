@@ -8,9 +8,12 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"time"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/disk"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/client"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
@@ -27,6 +30,8 @@ type Host struct {
 	StateDir string
 	// IsInContainer is set if the plugin runs in a container that shares the host's process IDs.
 	IsInContainer bool
+
+	nvmeSupport atomic.Pointer[string] // caches describeNVMe, which searches the kernel's symbols
 }
 
 func (h *Host) program() string    { return filepath.Join(h.StateDir, "cairn") }
@@ -79,6 +84,30 @@ func (h *Host) initiatorName() (string, error) {
 	return name, err
 }
 
+// describeNVMe returns the value of plugin.Node.NVMe. It loads no module, because most clusters
+// have no volume over NVMe.
+func (h *Host) describeNVMe(ctx context.Context) (string, error) {
+	if known := h.nvmeSupport.Load(); known != nil {
+		return *known, nil
+	}
+	if isLoaded, err := kernelhost.IsLoaded(); !isLoaded {
+		return "", err
+	}
+	if err := kernelhost.Load(ctx); errors.Is(err, cairn.ErrNotSupported) {
+		return "", nil
+	} else if err != nil {
+		return "", err
+	}
+	support := plugin.NVMeWithoutKeys
+	if canAuthenticate, err := kernelhost.CanAuthenticate(); err != nil {
+		return "", err
+	} else if canAuthenticate {
+		support = plugin.NVMeWithKeys
+	}
+	h.nvmeSupport.Store(&support)
+	return support, nil
+}
+
 func (h *Host) connect(ctx context.Context, attachment *pb.Attachment) (device string, err error) {
 	portal := attachment.GetConnection().GetData().GetTargetPortal()
 	plugin.Step(ctx, "connecting to %s", portal)
@@ -95,8 +124,8 @@ func (h *Host) connect(ctx context.Context, attachment *pb.Attachment) (device s
 	return device, err
 }
 
-// ResumeRelays starts a new relay for each NBD device whose relay has been killed. If a call
-// does the same concurrently, the lock on the relay's record rejects one of the two.
+// ResumeRelays starts a new relay for each NBD or NVMe device whose process has been killed. If a
+// call does the same concurrently, the lock on the relay's record rejects one of the two.
 func (h *Host) ResumeRelays(ctx context.Context) error {
 	orphans, err := attach.ListOrphans()
 	for _, orphan := range orphans {

@@ -70,7 +70,7 @@ func (s *Service) NodeGetInfo(ctx context.Context, _ *csi.NodeGetInfoRequest) (*
 	return &csi.NodeGetInfoResponse{NodeId: s.ID, AccessibleTopology: &csi.Topology{Segments: segments}}, nil
 }
 
-// Register reports this node's addresses and initiator name to the cluster, if they have changed.
+// Register reports this node's addresses and initiators to the cluster, if they have changed.
 func (s *Service) Register(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
 	defer cancel()
@@ -79,6 +79,9 @@ func (s *Service) Register(ctx context.Context) error {
 		return err
 	}
 	node := plugin.Node{ID: s.ID, Zone: s.Zone, Addresses: s.Addresses, Initiator: initiator}
+	if node.NVMe, err = s.Host.describeNVMe(ctx); err != nil {
+		return err
+	}
 	if len(node.Addresses) == 0 {
 		if node.Addresses, err = sourceAddresses(ctx, s.Cluster.Config().Addresses); err != nil {
 			return err

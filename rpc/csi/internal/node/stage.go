@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/nvme/kernelhost"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	"github.com/cairn-storage/cairn/rpc/csi/internal/plugin"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -131,6 +132,7 @@ func (s *Service) prepareForReaders(ctx context.Context, r stageRequest, volume 
 	}
 	attached, err := api.Volumes().AttachVolume(ctx, &pb.AttachVolumeRequest{
 		Volume: r.volume, Host: s.ID, Level: string(cairn.AccessRO), Initiator: writable.GetInitiator(), Consumer: plugin.Readers,
+		Address: writable.GetAddress(), Paths: kernelhost.FollowedPaths,
 	})
 	if err == nil {
 		_, err = api.WaitTask(ctx, attached.GetTask(), nil)

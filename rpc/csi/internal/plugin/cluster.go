@@ -145,7 +145,15 @@ type Node struct {
 	Zone      string       `json:"zone,omitempty"`
 	Addresses []netip.Addr `json:"addresses,omitempty"`
 	Initiator string       `json:"initiator,omitempty"`
+	// NVMe is empty if the node's kernel cannot connect volumes over NVMe/TCP.
+	NVMe string `json:"host_nvme,omitempty"`
 }
+
+// The values of Node.NVMe.
+const (
+	NVMeWithKeys    = "keys"
+	NVMeWithoutKeys = "address"
+)
 
 func (c *Cluster) nodeDocuments(ctx context.Context) (documents map[string]*pb.Document, err error) {
 	documents = make(map[string]*pb.Document)
