@@ -109,13 +109,15 @@ export const actions = defineActions('share', {
     fields: on => [
       nameField('Host', { name: 'host' }),
       ['iscsi', 'iser'].includes(on.protocol) && { name: 'initiator', label: 'Initiator', required: true, hint: 'from /etc/iscsi/initiatorname.iscsi on the host' },
+      on.protocol === 'nvme' && { name: 'initiator', label: 'NQN', required: true, hint: 'from /etc/nvme/hostnqn on the host' },
       on.protocol === 'fc' && { name: 'initiator', label: 'Ports', required: true, hint: 'from /sys/class/fc_host/*/port_name on the host, with commas' },
       { name: 'readOnly', type: 'checkbox', label: 'Read-only' },
     ],
     request: (on, { host, initiator, readOnly }) => ({ volume: on.id, host, initiator, level: readOnly ? 'ro' : 'rw' }),
     cliArgs: (on, { host, initiator, readOnly }) => ['volume', 'attach', bareName(on), '--host', host || 'HOST', ...flag('--initiator', initiator), ...flag('--read-only', readOnly), ...on.flags],
-    after: ({ attachment: { host, urls = [] } }) => urls.length > 0 && [
-      h('p', {}, `${host} connects to this URL. It contains a secret:`), ...urls.map(url => renderCopyable(url, 'the URL'))],
+    after: ({ attachment: { host, urls = [] } }) => urls.length > 0 && (urls[0].startsWith('nvme')
+      ? [h('p', {}, `To get the commands that connect ${host}, with its keys, repeat this request on the command line.`)]
+      : [h('p', {}, `${host} connects to this URL. It contains a secret:`), ...urls.map(url => renderCopyable(url, 'the URL'))]),
   },
   detach: {
     minRole: 'member', label: 'Detach', call: 'VolumeService/DetachVolume',

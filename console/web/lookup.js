@@ -2,7 +2,7 @@
 
 import { callAPI, hasRole } from './act.js';
 
-const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi', 'iser', 'fc'] };
+const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi', 'nvme', 'iser', 'fc'] };
 
 async function list(call, request) {
   const { answer, error } = await callAPI(call, request);

@@ -19,6 +19,7 @@ const protocolNotes = {
   smb: { purpose: 'shares for Windows, macOS and Linux', example: 'encrypt=true' },
   nbd: { purpose: 'volumes for Linux and QEMU', example: 'listen=0.0.0.0:10810' },
   iscsi: { purpose: 'volumes for iSCSI initiators', example: 'server=lio' },
+  nvme: { purpose: 'volumes over NVMe/TCP, with the multipath of Linux', example: 'plain=true' },
   iser: { purpose: 'volumes over RDMA', example: 'listen=0.0.0.0:3261' },
   fc: { purpose: 'volumes over Fibre Channel', example: 'ports=21000024ff314c48' },
 };
