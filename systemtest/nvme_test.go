@@ -118,7 +118,7 @@ func TestNVMeHostWithoutKeysNeedsPermission(t *testing.T) {
 	c := startCluster(t, 1)
 	c.mustRun(nil, "protocol", "enable", "nvme", fmt.Sprint("listen=0.0.0.0:", freePort(t)))
 	c.mustRun(nil, "volume", "create", "db", "--size", "16MiB", "--proto", "nvme")
-	c.expectOutput("volume attach db --host web1 --initiator nqn.a --address 127.0.0.1", 5, "protocol enable nvme plain=true")
+	c.expectOutput("volume attach db --host web1 --initiator nqn.a --address 127.0.0.1", 5, "protocol nvme with plain=true")
 	c.mustRun(nil, "protocol", "enable", "nvme", "plain=true")
 	host := c.attachNVMe("web1", "--address", "127.0.0.0/8")
 	c.mustSucceed(host.write(1))

@@ -27,7 +27,7 @@ func describeMultipathHost(v *fsm.View, volume *cairn.Share, req *pb.AttachVolum
 	if rule.Network = req.GetAddress(); rule.Network != "" {
 		// Without a setting, the nodes' own files decide.
 		if setting := v.Setting(string(volume.Protocol)); setting != nil && setting.Values["plain"] != "true" {
-			return fmt.Errorf("%s: host %s does not authenticate; an administrator can admit such hosts by name and address: cairn protocol enable %s plain=true: %w",
+			return fmt.Errorf("%s: host %s does not authenticate; to admit such hosts by name and address, an administrator must enable the protocol %s with plain=true: %w",
 				volume.Ref(), rule.Who, volume.Protocol, cairn.ErrPrecondition)
 		}
 		if address, err := netip.ParseAddr(rule.Network); err == nil {
