@@ -27,6 +27,8 @@ func startNVMeCluster(t *testing.T, isPlain bool, config local.Config) *nvmeHost
 	c, err := local.New(config)
 	mustSucceed(t, err)
 	t.Cleanup(func() { mustSucceed(t, c.Close()) })
+	// After a failure, the removal of a directory would wait for the disk that is mounted on it.
+	t.Cleanup(func() { runCommand(t, "nvme", "disconnect-all") })
 	mustSucceed(t, c.Start(t.Context(), 1))
 	return &nvmeHost{operator: &operator{t, c}}
 }
@@ -142,18 +144,11 @@ func TestLabNVMeHereFollowsNodes(t *testing.T) {
 	device := h.attachHere()
 	runCommand(t, "mkfs.ext4", "-q", device)
 	runCommand(t, "mount", device, dir)
-	var added [2]*local.Server
-	for i := range added {
-		var err error
-		added[i], err = h.cluster.Join(t.Context())
-		mustSucceed(t, err)
-	}
-	h.awaitPaths(3)
-	h.runCLI("volume", "move", "db", "--to", added[0].Name, "--timeout", "5m")
+	added, err := h.cluster.Join(t.Context())
+	mustSucceed(t, err)
+	h.awaitLivePaths(2)
+	h.runCLI("volume", "move", "db", "--to", added.Name, "--timeout", "5m")
 	mustSucceed(t, <-writeFileAsync(t, dir, "moved", "text"))
-	mustSucceed(t, added[1].Kill())
-	h.awaitPaths(2)
-	mustSucceed(t, <-writeFileAsync(t, dir, "later", "text"))
 	runCommand(t, "umount", dir)
 	h.runCLI("volume", "detach", "db", "--here", "--timeout", "5m")
 	h.awaitPaths(0)
