@@ -10,15 +10,19 @@ import (
 
 const subsystemPrefix = "nqn.2026-12.io.github.cairn-storage:"
 
-// SubsystemNQN returns the name of a volume's NVMe subsystem, which is the same on all nodes.
-func SubsystemNQN(volume ShareID) string { return subsystemPrefix + string(volume) }
+// SubsystemNQN returns the name of an attachment's NVMe subsystem, which is the same on all nodes.
+// The paths of a revoked attachment keep reconnecting, and must not reach the host's next one.
+func SubsystemNQN(volume ShareID, attachment RuleID) string {
+	return subsystemPrefix + string(volume) + ":" + string(attachment)
+}
 
-// VolumeOfNQN is the inverse of SubsystemNQN. It returns "" for any other name.
-func VolumeOfNQN(nqn string) ShareID {
-	if id, ok := strings.CutPrefix(nqn, subsystemPrefix); ok {
-		return ShareID(id)
+// ParseSubsystemNQN is the inverse of SubsystemNQN. The volume is "" for any other name.
+func ParseSubsystemNQN(nqn string) (volume ShareID, attachment RuleID) {
+	ids, hasPrefix := strings.CutPrefix(nqn, subsystemPrefix)
+	if first, second, ok := strings.Cut(ids, ":"); hasPrefix && ok {
+		return ShareID(first), RuleID(second)
 	}
-	return ""
+	return "", ""
 }
 
 // CheckHostNQN returns ErrInvalid if name is not the NVMe name of a host.

@@ -16,7 +16,7 @@ type kernelNVMe struct{}
 
 // NVMeLogin returns the name and the keys of a connection's host.
 func NVMeLogin(to *pb.ConnectionData) kernelhost.Login {
-	return kernelhost.Login{Host: to.GetHostNqn(), HostKey: to.GetDhchapSecret(), ControllerKey: to.GetDhchapCtrlSecret()}
+	return kernelhost.Login{Subsystem: to.GetTargetNqn(), Host: to.GetHostNqn(), HostKey: to.GetDhchapSecret(), ControllerKey: to.GetDhchapCtrlSecret()}
 }
 
 func (kernelNVMe) Connect(ctx context.Context, to *pb.ConnectionData) (string, error) {

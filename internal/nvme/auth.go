@@ -35,7 +35,7 @@ type authenticator struct {
 func newAuthenticator(c *controller) *authenticator {
 	return &authenticator{
 		keys:      cairn.AttachmentDHCHAP(c.target.config.Secret(c.rule.ID)),
-		challenge: wire.Challenge{Host: c.host, Subsystem: cairn.SubsystemNQN(c.volume)},
+		challenge: wire.Challenge{Host: c.host, Subsystem: cairn.SubsystemNQN(c.volume, c.rule.ID)},
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"net"
 	"net/url"
-	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -54,7 +53,7 @@ func TestConformance(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			config := initiator.Config{Host: as.Initiator, Subsystem: strings.TrimPrefix(location.Path, "/"), Keys: cairn.AttachmentDHCHAP(secret)}
+			config := initiator.Config{Host: as.Initiator, Subsystem: cairn.SubsystemNQN(cairn.ShareID(location.Path[1:]), as.ID), Keys: cairn.AttachmentDHCHAP(secret)}
 			host := conformingHost{initiator.NewHost(config, []string{location.Host})}
 			t.Cleanup(host.Close)
 			// A node that does not serve the volume admits the host to a path that it cannot use.

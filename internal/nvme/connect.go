@@ -87,10 +87,11 @@ func (q *queue) connect(cmd *wire.Command, data []byte) response {
 		return q.refuse(wire.InvalidConnect|wire.DoNotRetry, errors.New("its Connect command is invalid"))
 	}
 	to := wire.ParseConnectData(data)
+	volume, attachment := cairn.ParseSubsystemNQN(to.Subsystem)
 	var status wire.Status
 	if q.id, q.size = id, size; id == 0 {
 		q.controller, status = q.newController(to, time.Duration(cmd.Dword(12))*time.Millisecond)
-	} else if c := q.target.findController(cairn.VolumeOfNQN(to.Subsystem), to.Host); c != nil && c.id == to.Controller {
+	} else if c := q.target.findController(volume, to.Host); c != nil && c.id == to.Controller && c.rule.ID == attachment {
 		q.controller = c
 	} else {
 		status = wire.ControllerBusy // It may just have expired.
@@ -111,17 +112,21 @@ func (q *queue) connect(cmd *wire.Command, data []byte) response {
 
 // newController returns a controller that has not started, if the host is attached to the volume.
 func (q *queue) newController(to wire.ConnectData, keepAlive time.Duration) (*controller, wire.Status) {
-	t, volume := q.target, cairn.VolumeOfNQN(to.Subsystem)
+	t := q.target
+	volume, attachment := cairn.ParseSubsystemNQN(to.Subsystem)
 	switch {
 	case to.Controller != wire.DynamicController || volume == "" && to.Subsystem != wire.DiscoveryNQN:
 		return nil, wire.InvalidConnect | wire.DoNotRetry
 	case volume == "":
 		return newController(q, "", cairn.AccessRule{Initiator: to.Host}, keepAlive), wire.Success
 	}
-	isHost := func(rule *cairn.AccessRule) bool { return rule.Initiator == to.Host && !rule.State.Denied() }
+	isHost := func(rule *cairn.AccessRule) bool {
+		return rule.ID == attachment && rule.Initiator == to.Host && !rule.State.Denied()
+	}
 	// With an outdated state, the node could reject a new host for good, or shrink its disk.
 	if local := t.Find(string(volume), isHost).Volume; local == nil || local.CheckLeaseAndEpoch() != nil {
-		if t.config.Cluster.CatchUp(q.ctx) != nil {
+		if err := t.config.Cluster.CatchUp(q.ctx); err != nil {
+			t.logger().Warn("nvme: a host must wait, because this node cannot confirm its state", "client", q.conn.RemoteAddr(), "err", err)
 			return nil, wire.ControllerBusy
 		}
 	}

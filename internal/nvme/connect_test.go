@@ -40,7 +40,11 @@ func TestAdmission(t *testing.T) {
 		"the controller's key": {func(_ *fixture, c *initiator.Config) { c.Keys.HostKey = c.Keys.ControllerKey }, cairn.ErrDenied},
 		"wrong controller":     {func(_ *fixture, c *initiator.Config) { c.Keys.ControllerKey = c.Keys.HostKey }, cairn.ErrDenied},
 		"unknown host":         {func(_ *fixture, c *initiator.Config) { c.Host = "nqn.2027-01.test:other" }, rejectedForGood},
-		"unknown volume":       {func(_ *fixture, c *initiator.Config) { c.Subsystem = cairn.SubsystemNQN("other") }, rejectedForGood},
+		"unknown volume":       {func(_ *fixture, c *initiator.Config) { c.Subsystem = cairn.SubsystemNQN("other", writer) }, rejectedForGood},
+		"earlier attachment": {func(f *fixture, c *initiator.Config) {
+			f.spec.Rules[0].ID = "next"
+			withoutKeys("10.0.0.0/24", true)(f, c)
+		}, rejectedForGood},
 		"by address":           {withoutKeys("10.0.0.0/24", true), nil},
 		"from another address": {withoutKeys("10.0.0.51/32", true), cairn.ErrDenied},
 		"address not allowed":  {withoutKeys("10.0.0.0/24", false), cairn.ErrDenied},
@@ -82,7 +86,7 @@ func capsule(digests wire.Digests, cmd wire.Command, data []byte) []byte {
 }
 
 func connectCapsule(digests wire.Digests, queue uint32, controller uint16) []byte {
-	data := wire.ConnectData{Controller: controller, Subsystem: cairn.SubsystemNQN(testVolume), Host: writer}
+	data := wire.ConnectData{Controller: controller, Subsystem: cairn.SubsystemNQN(testVolume, writer), Host: writer}
 	return capsule(digests, initiator.NewCommand(wire.OpFabrics, wire.FabricsConnect, queue<<16, 31), data.Encode())
 }
 
@@ -143,7 +147,7 @@ func TestUnauthenticatedConnectionIsClosed(t *testing.T) {
 func replyToEmptyChallenge() []byte {
 	reply := wire.NewAuthMessage(wire.AuthReply, 0, wire.AuthHeaderSize)
 	reply[6] = wire.HashSize
-	return append(reply, wire.Challenge{Host: writer, Subsystem: cairn.SubsystemNQN(testVolume)}.HostResponse(cairn.AttachmentDHCHAP(writer).HostKey)...)
+	return append(reply, wire.Challenge{Host: writer, Subsystem: cairn.SubsystemNQN(testVolume, writer)}.HostResponse(cairn.AttachmentDHCHAP(writer).HostKey)...)
 }
 
 // FuzzQueue sends any bytes to a queue in each phase. The target must neither panic, hang, leak nor

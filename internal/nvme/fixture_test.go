@@ -164,7 +164,7 @@ func (f *fixture) dialFrom(address string) func(context.Context) (net.Conn, erro
 }
 
 func (f *fixture) configFor(host string) initiator.Config {
-	return initiator.Config{Dial: f.dialFrom("10.0.0.50"), Host: host, Subsystem: cairn.SubsystemNQN(testVolume), Keys: cairn.AttachmentDHCHAP(host)}
+	return initiator.Config{Dial: f.dialFrom("10.0.0.50"), Host: host, Subsystem: cairn.SubsystemNQN(testVolume, cairn.RuleID(host)), Keys: cairn.AttachmentDHCHAP(host)}
 }
 
 func (f *fixture) connectWith(config initiator.Config) (*initiator.Controller, error) {

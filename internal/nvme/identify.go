@@ -103,7 +103,7 @@ func (c *controller) describeController(s structure) {
 	s.put16(520, 1<<2|1<<3)                                   // ONCS: dataset management, write zeroes
 	s[525] = 1 | 3<<1                                         // VWC: has a cache; a flush may name all namespaces
 	s.put32(540, 1)                                           // MNAN
-	copy(s[768:], cairn.SubsystemNQN(c.volume))               // SUBNQN
+	copy(s[768:], cairn.SubsystemNQN(c.volume, c.rule.ID))    // SUBNQN
 	s.put32(1792, uint32(len(wire.Command{})+maxTransfer)/16) // IOCCSZ
 	s.put32(1796, 1)                                          // IORCSZ
 	s[1803] = 1                                               // MSDBD
@@ -190,7 +190,7 @@ func describePath(s structure, p Path) {
 	s.put16(6, wire.DynamicController)                         // CNTLID
 	s.put16(8, maxQueueSize)                                   // ASQSZ
 	s.putText(32, 32, strconv.Itoa(int(p.Portal.Port())))      // TRSVCID
-	copy(s[256:512], cairn.SubsystemNQN(p.Volume))             // SUBNQN
+	copy(s[256:512], p.Subsystem)                              // SUBNQN
 	s.putText(512, 256, p.Portal.Addr().WithZone("").String()) // TRADDR
 }
 
@@ -199,7 +199,7 @@ func describePath(s structure, p Path) {
 func generationOf(paths []Path) uint64 {
 	hash := fnv.New64a()
 	for _, p := range paths {
-		_, _ = fmt.Fprintln(hash, p.Volume, p.Portal)
+		_, _ = fmt.Fprintln(hash, p.Subsystem, p.Portal)
 	}
 	return hash.Sum64()
 }

@@ -202,8 +202,8 @@ func TestDiscoveryListsAndAnnouncesPaths(t *testing.T) {
 		host, stranger := connect(writer), connect("nqn.2027-01.test:stranger")
 		var want []initiator.Path
 		for _, portal := range []string{"10.0.0.1:4420", "[fd00::2]:14420"} {
-			f.change(func(s *state) { s.paths = append(s.paths, Path{testVolume, netip.MustParseAddrPort(portal)}) })
-			want = append(want, initiator.Path{Subsystem: cairn.SubsystemNQN(testVolume), Portal: portal})
+			f.change(func(s *state) { s.paths = append(s.paths, Path{"nqn.subsystem", netip.MustParseAddrPort(portal)}) })
+			want = append(want, initiator.Path{Subsystem: "nqn.subsystem", Portal: portal})
 			page, err := host.WaitEvent(f.Context())
 			f.must(err)
 			if got, err := host.Discover(f.Context()); page != wire.LogDiscovery || !slices.Equal(got, want) || err != nil {

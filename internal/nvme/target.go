@@ -1,6 +1,6 @@
-// Package nvme exports volumes over NVMe/TCP. Each volume is a subsystem with one namespace, and
-// every node is a path to it. Only the path of the node that serves the volume is accessible, so a
-// host's own multipath follows a failover. See DESIGN.md.
+// Package nvme exports volumes over NVMe/TCP. Each attachment is a subsystem with one namespace,
+// and every node is a path to it. Only the path of the node that serves the volume is accessible, so
+// a host's own multipath follows a failover. See DESIGN.md.
 package nvme
 
 import (
@@ -56,8 +56,8 @@ type Subsystem struct {
 
 // Path is an entry of the discovery log.
 type Path struct {
-	Volume cairn.ShareID
-	Portal netip.AddrPort
+	Subsystem string
+	Portal    netip.AddrPort
 }
 
 // Target implements drivers.Exporter and drivers.Quiescer. Hosts are handled only by Serve and
@@ -86,7 +86,7 @@ func (t *Target) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.E
 	if err != nil {
 		return nil, fmt.Errorf("export %s: %w", spec.ID, err)
 	}
-	url := "nvme+tcp://" + t.config.Portal.String() + "/" + cairn.SubsystemNQN(spec.Share)
+	url := "nvme+tcp://" + t.config.Portal.String() + "/" + string(spec.Share)
 	return []cairn.ExportLocation{{URL: url, Preferred: !spec.ReadOnly, ReadOnly: spec.ReadOnly}}, nil
 }
 

@@ -66,11 +66,13 @@ func (c *connection) addPaths(v *fsm.View) {
 }
 
 // nvmeURL has no secret, because no program takes one in a URL.
-func (*connection) nvmeURL(at *url.URL) string { return at.String() }
+func (c *connection) nvmeURL(at *url.URL) string {
+	return at.Scheme + "://" + at.Host + "/" + cairn.SubsystemNQN(c.rule.Share, c.rule.ID)
+}
 
 // addNVMeData sets the names, as os-brick's connector nvmeof calls them, and the keys.
 func (c *connection) addNVMeData(data *pb.ConnectionData) {
-	data.TargetNqn, data.HostNqn = proto.String(cairn.SubsystemNQN(c.rule.Share)), proto.String(c.rule.Initiator)
+	data.TargetNqn, data.HostNqn = proto.String(cairn.SubsystemNQN(c.rule.Share, c.rule.ID)), proto.String(c.rule.Initiator)
 	data.VolUuid = proto.String(string(c.rule.Share))
 	if keys := cairn.AttachmentDHCHAP(c.secret); c.rule.Network == "" {
 		data.DhchapSecret, data.DhchapCtrlSecret = proto.String(keys.HostKey.Text()), proto.String(keys.ControllerKey.Text())

@@ -153,7 +153,7 @@ func (c nvmeCluster) Discover(host string) (paths []nvme.Path) {
 	for _, rule := range v.AttachmentsOfMultipathHost(host) {
 		for _, address := range slices.Sorted(slices.Values(v.PortalsOf(v.Share(rule.Share)))) {
 			if portal, err := netip.ParseAddrPort(address); err == nil { // Nodes publish no others.
-				paths = append(paths, nvme.Path{Volume: rule.Share, Portal: portal})
+				paths = append(paths, nvme.Path{Subsystem: cairn.SubsystemNQN(rule.Share, rule.ID), Portal: portal})
 			}
 		}
 	}

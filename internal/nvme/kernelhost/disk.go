@@ -57,7 +57,7 @@ func (d *Disk) list() (controllers []string, device string, err error) {
 
 func (d *Disk) locate() error {
 	if d.dir != "" {
-		if nqn, err := readOptional(d.dir, "subsysnqn"); err != nil || nqn == cairn.SubsystemNQN(d.volume) {
+		if nqn, err := readOptional(d.dir, "subsysnqn"); err != nil || d.hasSubsystem(nqn) {
 			return err
 		}
 	}
@@ -66,12 +66,17 @@ func (d *Disk) locate() error {
 	for _, dir := range dirs {
 		if nqn, err := readOptional(dir, "subsysnqn"); err != nil {
 			return err
-		} else if nqn == cairn.SubsystemNQN(d.volume) {
+		} else if d.hasSubsystem(nqn) {
 			d.dir = dir
 			break
 		}
 	}
 	return err
+}
+
+func (d *Disk) hasSubsystem(nqn string) bool {
+	volume, _ := cairn.ParseSubsystemNQN(nqn)
+	return volume == d.volume
 }
 
 // Device returns the block device, or "". The kernel creates it when a path first becomes usable.

@@ -69,15 +69,17 @@ func TestKernelNeedsNativeMultipath(t *testing.T) {
 }
 
 func TestLoginCannotAddOptions(t *testing.T) {
+	subsystem := cairn.SubsystemNQN("v1", "a1")
 	key := cairn.AttachmentDHCHAP("secret").HostKey.Text()
 	for name, test := range map[string]struct {
 		login Login
 		want  error
 	}{
-		"keys":               {Login{"nqn.a", key, key}, nil},
-		"no keys":            {Login{Host: "nqn.a"}, nil},
-		"option in the name": {Login{Host: "nqn.a,tls"}, cairn.ErrInvalid},
-		"option in a key":    {Login{"nqn.a", key, key + ",tls"}, cairn.ErrInvalid},
+		"keys":               {Login{subsystem, "nqn.a", key, key}, nil},
+		"no keys":            {Login{Subsystem: subsystem, Host: "nqn.a"}, nil},
+		"option in the name": {Login{Subsystem: subsystem, Host: "nqn.a,tls"}, cairn.ErrInvalid},
+		"another volume":     {Login{Subsystem: cairn.SubsystemNQN("v2", "a1"), Host: "nqn.a"}, cairn.ErrInvalid},
+		"option in a key":    {Login{subsystem, "nqn.a", key, key + ",tls"}, cairn.ErrInvalid},
 	} {
 		if _, err := test.login.options("v1", netip.MustParseAddrPort("127.0.0.1:26420"), "id"); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)

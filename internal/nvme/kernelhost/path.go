@@ -20,7 +20,7 @@ const kernelTimeout = time.Minute
 
 // Login holds what the kernel presents to a node. The keys are empty for a host that is admitted by
 // its address.
-type Login struct{ Host, HostKey, ControllerKey string }
+type Login struct{ Subsystem, Host, HostKey, ControllerKey string }
 
 // Path is a controller of the kernel: the connection to one node.
 type Path struct {
@@ -65,7 +65,10 @@ func parseAddress(text string) netip.AddrPort {
 // commas, so each value is validated.
 func (l Login) options(volume cairn.ShareID, portal netip.AddrPort, id string) (string, error) {
 	text := fmt.Sprintf("transport=tcp,traddr=%s,trsvcid=%d,nqn=%s,hostnqn=%s,hostid=%s,ctrl_loss_tmo=-1,reconnect_delay=1,keep_alive_tmo=3",
-		portal.Addr(), portal.Port(), cairn.SubsystemNQN(volume), l.Host, id)
+		portal.Addr(), portal.Port(), l.Subsystem, l.Host, id)
+	if named, _ := cairn.ParseSubsystemNQN(l.Subsystem); named != volume || cairn.CheckHostNQN(l.Subsystem) != nil {
+		return "", fmt.Errorf("subsystem %.223q: is not one of volume %s: %w", l.Subsystem, volume, cairn.ErrInvalid)
+	}
 	if l.HostKey == "" {
 		return text, cairn.CheckHostNQN(l.Host)
 	}

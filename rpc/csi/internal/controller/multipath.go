@@ -12,10 +12,7 @@ import (
 )
 
 // describeMultipathHost completes the request for a volume over NVMe.
-//
-// Each attachment gets a new NQN. A node without keys that was cut off still has the paths of its
-// earlier attachment. With the same name, they would reconnect when the volume returns to the node,
-// and send their waiting writes to a file system that another node has changed since.
+// Each attachment gets a new NQN, so a node need not report one.
 func (s *Service) describeMultipathHost(ctx context.Context, node plugin.Node, request *pb.AttachVolumeRequest) error {
 	listed, err := s.Cluster.API().Volumes().ListAttachments(ctx, &pb.ListAttachmentsRequest{Volume: request.GetVolume()})
 	if err != nil {
