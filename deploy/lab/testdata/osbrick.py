@@ -82,7 +82,7 @@ write(device['path'], 0)
 cinder('POST', volume_path + '/action', {'os-extend': {'new_size': 2}})
 await_volume('in-use', 2)
 subprocess.run(['udevadm', 'settle'], check=True)  # os-brick finds the disk by its link.
-size = brick.extend_volume(info)
+size = brick.extend_volume({**info, 'device_path': device['path']})  # Nova adds the path too.
 assert size == 2 * GIB, size
 write(device['path'], GIB)
 
