@@ -27,9 +27,9 @@ type FencedHost struct {
 	Initiator      string
 	Consumer       string
 	HasNodeAddress bool
-	Since          int64    // when it was fenced, in Unix nanoseconds
-	Network        string   `json:",omitempty" since:"11"`
-	Portals        []string `json:",omitempty" since:"11"`
+	Since          int64  // when it was fenced, in Unix nanoseconds
+	Network        string `json:",omitempty" since:"11"`
+	Portals        string `json:",omitempty" since:"11"` // separated by spaces, so that the type stays comparable
 }
 
 // deriveKey returns the HMAC-SHA256 of purpose and input under key.

@@ -3,7 +3,7 @@ package drivers
 import (
 	"net"
 
-	"github.com/cairn-storage/cairn/internal/connlimit"
+	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
 )
 
 // These aliases make the exporters' connection limiter available to the node's other ports.

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 )
@@ -38,7 +39,7 @@ func (tx *Tx) recordFencedHost(rule *cairn.AccessRule) {
 	row := *tx.Share(rule.Share)
 	row.FencedHosts = append(slices.Clone(row.FencedHosts), cairn.FencedHost{
 		Rule: rule.ID, Host: rule.Who, Level: rule.Level, Initiator: rule.Initiator, Consumer: rule.Consumer,
-		HasNodeAddress: rule.HasNodeAddress || tx.usesNodeAddress(&row), Since: tx.meta.At, Network: rule.Network, Portals: rule.Portals,
+		HasNodeAddress: rule.HasNodeAddress || tx.usesNodeAddress(&row), Since: tx.meta.At, Network: rule.Network, Portals: strings.Join(rule.Portals, " "),
 	})
 	putRow(tx, tx.shares, &row)
 }

@@ -88,7 +88,7 @@ func TestPortalsStartWithReplicasAndOmitNodesThatAreDown(t *testing.T) {
 
 func TestFencedMultipathHostRetainsItsAddressAndPaths(t *testing.T) {
 	v, err := runMirroredScript(t, multipathSetup()+"allow s-z host h rw initiator=nqn.h network=10.0.0.0/24 portals=n2:1; report r-z present; mirrors r-z loss")
-	if fenced := v.Share("s-z").FencedHosts; err != nil || len(fenced) != 1 || fenced[0].Network != "10.0.0.0/24" || len(fenced[0].Portals) != 1 {
+	if fenced := v.Share("s-z").FencedHosts; err != nil || len(fenced) != 1 || fenced[0].Network != "10.0.0.0/24" || fenced[0].Portals != "n2:1" {
 		t.Errorf("fenced hosts: %+v, %v", fenced, err)
 	}
 }

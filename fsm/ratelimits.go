@@ -18,9 +18,9 @@ func (v *View) hasUnenforceableRateLimit(protocol cairn.Protocol, t *cairn.Share
 }
 
 // unenforceableRateLimitAdvice names the types that can limit a volume over any protocol.
-func (v *View) unenforceableRateLimitAdvice() string {
+func (v *View) unenforceableRateLimitAdvice(protocol cairn.Protocol) string {
 	const advice = "use nbd, or a type with consumer=front-end, which leaves it to the hosts"
-	if !v.hasVersion(localDiskLimitsVersion) {
+	if !v.hasVersion(localDiskLimitsVersion) || protocol.Traits().BypassesFilter {
 		return "cannot enforce; " + advice
 	}
 	return "enforces only with replication_type=sync; add that, " + advice

@@ -289,7 +289,7 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 		// if all Cairn processes are stopped. See CreateFencedShare.
 		return wrapf(cairn.ErrNotSupported, "%s %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Ref().Kind, s.Name, t.Name)
 	case s.IsVolume() && tx.hasUnenforceableRateLimit(s.Protocol, t):
-		return wrapf(cairn.ErrNotSupported, "%s %s: type %s limits operations or bytes per second, which %s %s", s.Ref().Kind, s.Name, t.Name, s.Protocol, tx.unenforceableRateLimitAdvice())
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s limits operations or bytes per second, which %s %s", s.Ref().Kind, s.Name, t.Name, s.Protocol, tx.unenforceableRateLimitAdvice(s.Protocol))
 	case s.Source != "" && !t.Clone:
 		return wrapf(cairn.ErrNotSupported, "%s %s: type %s does not offer %[1]ss from snapshots", s.Ref().Kind, s.Name, t.Name)
 	}

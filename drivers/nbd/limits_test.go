@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/internal/connlimit"
 	"github.com/cairn-storage/cairn/internal/block/export"
-	"github.com/cairn-storage/cairn/internal/connlimit"
 )
 
 // TestIdleConnectionsDoNotLockOutClients checks that a client can attach despite 1,000 idle

@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/fsm"
@@ -18,7 +19,7 @@ func (s *Server) findFencedRule(v *fsm.View, volume *cairn.Share, host string) (
 			_, secret := s.attachmentSecret(f.Rule)
 			return cairn.AccessRule{
 				ID: f.Rule, Share: volume.ID, Kind: cairn.AccessHost, Who: f.Host, Level: f.Level, Secret: secret,
-				Initiator: f.Initiator, Consumer: f.Consumer, HasNodeAddress: f.HasNodeAddress, Network: f.Network, Portals: f.Portals,
+				Initiator: f.Initiator, Consumer: f.Consumer, HasNodeAddress: f.HasNodeAddress, Network: f.Network, Portals: strings.Fields(f.Portals),
 			}, nil
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/internal/connlimit"
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 const (
@@ -40,7 +40,7 @@ func (t *Table) Accept(ctx context.Context, listener net.Listener, serve func(co
 	serving, cancel := context.WithCancel(ctx)
 	var clients sync.WaitGroup
 	clients.Go(func() { t.closeStaleSessions(serving) })
-	limited := connlimit.Listen(listener, connlimit.Limits{Idle: maxHandshakes, Active: maxClients, PerClient: maxClientsPerAddress})
+	limited := drivers.LimitConnections(listener, drivers.ConnLimits{Idle: maxHandshakes, Active: maxClients, PerClient: maxClientsPerAddress})
 	err := t.acceptLoop(ctx, limited, func(conn net.Conn) { clients.Go(func() { serve(serving, conn) }) })
 	cancel()
 	idle := make(chan struct{})
@@ -117,13 +117,13 @@ func (t *Table) acceptLoop(ctx context.Context, listener net.Listener, serve fun
 
 // Slot counts one connection against the port's limits. The zero value has no limits.
 type Slot struct {
-	conn    *connlimit.Conn
+	conn    *drivers.LimitedConn
 	release func()
 }
 
 // Unwrap returns the socket of a connection from Accept, and its slot, which the caller must close.
 func Unwrap(accepted net.Conn) (net.Conn, *Slot) {
-	if limited, ok := accepted.(*connlimit.Conn); ok {
+	if limited, ok := accepted.(*drivers.LimitedConn); ok {
 		return limited.Conn, &Slot{conn: limited}
 	}
 	return accepted, &Slot{}
