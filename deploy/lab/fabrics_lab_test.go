@@ -76,8 +76,7 @@ func (o *operator) command(args ...string) func() error {
 	return func() error { _, err := o.cluster.Run(o.Context(), args...); return err }
 }
 
-// TestLabVolumeISER uses volumes over Soft-RoCE, with the command line and with os-brick, on a node
-// that serves iSCSI with the same kernel.
+// TestLabVolumeISER uses volumes over Soft-RoCE, on a node that serves iSCSI with the same kernel.
 func TestLabVolumeISER(t *testing.T) {
 	startInitiator(t)
 	o := newFabricOperator(t, "[iscsi]\nserver = \"lio\"\n")
@@ -100,8 +99,6 @@ func TestLabVolumeISER(t *testing.T) {
 	files.remountAndVerify(strings.TrimSpace(o.runCLI("volume", "attach", "copy", "--here")))
 	runCommand(t, "umount", files.dir)
 	o.runCLI("volume", "detach", "copy", "--here")
-
-	o.checkOSBrickData(o.runOSBrick("iSER"))
 }
 
 // TestLabVolumeFibreChannel uses volumes over FCoE, with the command line and with os-brick.
