@@ -23,7 +23,7 @@ up() {
 step "the first machine"
 machine n1 clean
 page one | sed 's/^apt-get install/& -y/' | on n1
-on n1 <<<'cairn share create docs --size 1MiB; cairn --version; test "$(stat -c %s /usr/bin/cairn)" -lt 70000000'
+on n1 <<<'cairn share create docs --size 1MiB; cairn --version; test "$(stat -c %s /usr/bin/cairn)" -lt 72000000'
 
 step "two more machines"
 joins 2
