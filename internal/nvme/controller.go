@@ -186,15 +186,20 @@ func (c *controller) refresh() time.Duration {
 	b, next := c.bind(old)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.namespace = namespace{subsystem.Size, max(subsystem.SectorSize, cairn.DefaultSectorSize), rule.Level != cairn.AccessRW}
-	if b != nil { // A standby that has taken over can lack an extension.
-		c.namespace.size = min(c.namespace.size, b.volume.Settings().Size)
-	}
+	c.namespace = namespace{exportedSize(subsystem, b), max(subsystem.SectorSize, cairn.DefaultSectorSize), rule.Level != cairn.AccessRW}
 	if b != old {
 		c.binding.Store(b)
 		c.pathChanges++
 	}
 	return next
+}
+
+// exportedSize returns the size to report. A standby that has taken over can lack an extension.
+func exportedSize(s Subsystem, b *binding) int64 {
+	if b == nil {
+		return s.Size
+	}
+	return min(s.Size, b.volume.Settings().Size)
 }
 
 func (c *controller) hasExpired() bool {

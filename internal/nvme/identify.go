@@ -110,7 +110,9 @@ func (c *controller) describeController(s structure) {
 }
 
 func (c *controller) describeNamespace(s structure) {
+	// os-brick reads the size once, immediately after an extension, so the last refresh is too old.
 	n := c.namespace
+	n.size = max(n.size, exportedSize(c.target.config.Cluster.Lookup(c.volume), c.binding.Load()))
 	for _, offset := range []int{0, 8, 16} { // NSZE, NCAP, NUSE
 		s.put64(offset, uint64(n.size/n.sectorSize))
 	}

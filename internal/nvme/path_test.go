@@ -168,6 +168,22 @@ func TestChangesOfNamespaceAreAnnounced(t *testing.T) {
 	}
 }
 
+// The size in the cluster's state changes after the export has grown, and wakes no controller.
+func TestIdentifyHasNewSizeImmediately(t *testing.T) {
+	inBubble(t, func(f *fixture) {
+		host := f.connect(writer)
+		f.spec.Size *= 2
+		f.must(os.Truncate(f.spec.Root, f.spec.Size))
+		_, err := f.target.Export(f.Context(), f.spec)
+		f.must(err)
+		synctest.Wait()
+		f.change(func(s *state) { s.Size = f.spec.Size })
+		if got, err := host.Namespace(f.Context()); got.Size != f.spec.Size || err != nil {
+			f.Errorf("namespace: %+v, %v; want %d bytes", got, err, f.spec.Size)
+		}
+	})
+}
+
 func TestIncomingHostWritesOnlyAfterTakeover(t *testing.T) {
 	inBubble(t, func(f *fixture) {
 		f.spec.Rules[1].Level, f.spec.Rules[1].IncomingOrder = cairn.AccessRW, 1
