@@ -76,7 +76,8 @@ func (o *operator) command(args ...string) func() error {
 	return func() error { _, err := o.cluster.Run(o.Context(), args...); return err }
 }
 
-// TestLabVolumeISER uses volumes over Soft-RoCE, on a node that serves iSCSI with the same kernel.
+// TestLabVolumeISER uses volumes over Soft-RoCE, with the command line and with os-brick, on a node
+// that serves iSCSI with the same kernel.
 func TestLabVolumeISER(t *testing.T) {
 	startInitiator(t)
 	o := newFabricOperator(t, "[iscsi]\nserver = \"lio\"\n")
@@ -99,12 +100,14 @@ func TestLabVolumeISER(t *testing.T) {
 	files.remountAndVerify(strings.TrimSpace(o.runCLI("volume", "attach", "copy", "--here")))
 	runCommand(t, "umount", files.dir)
 	o.runCLI("volume", "detach", "copy", "--here")
+
+	o.checkOSBrickData(o.runOSBrick("iSER"))
 }
 
-// TestLabVolumeFibreChannel uses volumes over FCoE, with the command line and with os-brick.
+// TestLabVolumeFibreChannel uses volumes over FCoE.
 func TestLabVolumeFibreChannel(t *testing.T) {
 	const target = "2000020000000f00"
-	startInitiator(t) // os-brick asks for its name.
+	startInitiator(t) // It loads the target's modules.
 	o := newFabricOperator(t, "")
 	var ports []netlab.FCPort
 	o.enableWhenReady("no port that can be a target", func() { ports = netlab.FCoE(t, 2) }, "fc", "ports="+target+",21:00:00:24:ff:31:4c:48")
@@ -129,11 +132,10 @@ func TestLabVolumeFibreChannel(t *testing.T) {
 	o.expectRejection("neither --here nor --format", "volume", "attach", "db", "--here")
 	o.expectRejection("cannot copy images", "volume", "export", "db", filepath.Join(t.TempDir(), "db.raw"))
 
-	// A host that joins the fabric before its first attachment must log in again.
+	// An FCoE port rejects a host that joins the fabric before its first attachment.
+	o.runCLI("volume", "attach", "db", "--host", "web1", "--initiator", host.Name)
 	ports[0].Enable(t)
 	host.Enable(t)
-	o.runCLI("volume", "attach", "db", "--host", "web1", "--initiator", host.Name)
-	host.LogInAgain(t)
 	device := attach("db")
 	files, server := o.writeThroughRestartAndExtension(device), o.cluster.Servers()[0]
 	files.writeFilesDuring("a clean restart", func() error {
@@ -156,7 +158,4 @@ func TestLabVolumeFibreChannel(t *testing.T) {
 	files.remountAndVerify(device)
 	runCommand(t, "umount", files.dir)
 	removeDisk(device)
-
-	o.runCLI("volume", "create", "written", "--from", o.runOSBrick("FC"), "--proto", "nbd")
-	o.checkOSBrickData("written")
 }

@@ -52,11 +52,6 @@ func FCoE(t testing.TB, count int) (ports []FCPort) {
 // Enable makes the port log in to the others.
 func (p FCPort) Enable(t testing.TB) { writeToKernel(t, p.controller+"/enabled", "1") }
 
-// LogInAgain resets the port's link.
-func (p FCPort) LogInAgain(t testing.TB) {
-	writeToKernel(t, "/sys/class/fc_host/host"+p.host+"/issue_lip", "1")
-}
-
 // Scan makes the port look for a LUN at all targets.
 func (p FCPort) Scan(t testing.TB, lun uint32) {
 	writeToKernel(t, "/sys/class/scsi_host/host"+p.host+"/scan", fmt.Sprint("- - ", lun))
