@@ -145,6 +145,13 @@ const (
 	LoopDiscovery Loop = "discovery" // Runs a daemon that announces a file server.
 )
 
+// LoopPath checks that a multipath host which uses a volume is also connected to the node. Its
+// failure causes ReasonNoPath, and only if the node has a replica.
+const LoopPath Loop = "path"
+
+// LoopReservations stores the SCSI reservations of a synchronous volume.
+const LoopReservations Loop = "reservations"
+
 // LoopNetwork connects a node to the second network.
 const LoopNetwork Loop = "network"
 
@@ -174,7 +181,7 @@ func (l Loop) ChecksService() bool { return l == LoopServe || l == LoopLink || l
 // Health returns the health level to report when the loop fails.
 func (l Loop) Health() Health {
 	switch l {
-	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace, LoopSync, LoopKeys, LoopUnlock:
+	case LoopReplication, LoopBackup, LoopFailover, LoopFence, LoopCertificate, LoopStateBackup, LoopState, LoopLastSpace, LoopSync, LoopKeys, LoopUnlock, LoopReservations:
 		return HealthAtRisk
 	case LoopFlush:
 		return HealthUnavailable

@@ -252,8 +252,8 @@ func nodeDownCondition(n *cairn.Node) cairn.Condition {
 func (v *View) appendLoopFailureConditions(ref cairn.Ref, project cairn.ProjectID, all []cairn.Condition) []cairn.Condition {
 	for f := range scanIndex(v.failures, failuresByOwner, ref.ID+"\x00") {
 		node := v.Node(f.Node)
-		// Skip the failures of a down node, whose last report may be outdated.
-		if node.State == cairn.NodeDown {
+		// The last report of a down node may be outdated, and pathConditions covers missing paths.
+		if node.State == cairn.NodeDown || f.ID.Loop == cairn.LoopPath {
 			continue
 		}
 		c := cairn.Condition{

@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"fmt"
+	"iter"
 	"net/netip"
 	"slices"
 
@@ -9,7 +10,8 @@ import (
 )
 
 // A multipath host has a connection to each of several nodes, and uses the one that serves its
-// volume. Most hosts never add one, so their attachments record which portals they were given.
+// volume. Most hosts never add one, so their attachments record which portals they were given. A
+// node reports a path that the host has omitted or lost as a failure of cairn.LoopPath.
 
 // MultipathVersion is the command version from which nodes have portals.
 const MultipathVersion = 11
@@ -25,24 +27,55 @@ const (
 // replica, those of the other replicas, and those of nodes that could get one. It omits nodes that
 // are down, except the first, because a host tries a new path only once.
 func (v *View) PortalsOf(s *cairn.Share) (portals []string) {
+	for _, node := range v.portalNodes(s) {
+		portals = append(portals, node.Portal)
+	}
+	return portals
+}
+
+func (v *View) portalNodes(s *cairn.Share) (nodes []*cairn.Node) {
 	add := func(node *cairn.Node) {
-		if node.State == cairn.NodeUp && node.Portal != "" && !slices.Contains(portals, node.Portal) && v.servesProtocol(node.ID, s.Protocol) {
-			portals = append(portals, node.Portal)
+		hasPortal := func(other *cairn.Node) bool { return other.Portal == node.Portal }
+		if node.State == cairn.NodeUp && node.Portal != "" && !slices.ContainsFunc(nodes, hasPortal) && v.servesProtocol(node.ID, s.Protocol) {
+			nodes = append(nodes, node)
 		}
 	}
 	if active := v.Replica(s.Active); active != nil && v.Node(active.Node).Portal != "" {
-		portals = append(portals, v.Node(active.Node).Portal)
+		nodes = append(nodes, v.Node(active.Node))
 	}
 	for r := range v.ReplicasOf(s.ID) {
 		add(v.Node(r.Node))
 	}
 	for node := range v.NodesByName() {
-		if len(portals) >= maxPortals {
+		if len(nodes) >= maxPortals {
 			break
 		}
 		add(node)
 	}
-	return portals
+	return nodes
+}
+
+// ExpectedPaths returns the nodes to which the host of an attachment should be connected, including
+// those of replicas that are down. An import or export has none, because it connects on demand.
+func (v *View) ExpectedPaths(rule *cairn.AccessRule) (nodes []cairn.NodeID) {
+	s := v.Share(rule.Share)
+	if rule.State.Denied() || len(v.ImportsAndExportsOf(s)) > 0 {
+		return nil
+	}
+	for _, node := range v.portalNodes(s) {
+		nodes = append(nodes, node.ID)
+	}
+	for r := range v.ReplicasOf(s.ID) {
+		if !slices.Contains(nodes, r.Node) {
+			nodes = append(nodes, r.Node)
+		}
+	}
+	return nodes
+}
+
+// MultipathAttachments yields the attachments of all multipath hosts.
+func (v *View) MultipathAttachments() iter.Seq[*cairn.AccessRule] {
+	return scanIndex(v.rules, rulesByNQN, "")
 }
 
 func (v *View) servesProtocol(node cairn.NodeID, protocol cairn.Protocol) bool {
@@ -72,7 +105,8 @@ func (v *View) HostWithoutPath(id cairn.ShareID, node *cairn.Node) string {
 		return ""
 	}
 	for rule := range v.RulesOf(id, "") {
-		if len(rule.Portals) > 0 && !rule.State.Denied() && !slices.Contains(rule.Portals, node.Portal) {
+		wasNotGiven := len(rule.Portals) > 0 && !slices.Contains(rule.Portals, node.Portal)
+		if !rule.State.Denied() && (wasNotGiven || v.LoopFailure(node.ID, cairn.LoopID{Loop: cairn.LoopPath, Instance: string(rule.ID)}) != nil) {
 			return rule.Who
 		}
 	}
@@ -87,7 +121,8 @@ func (v *View) pathConditions(s *cairn.Share) (all []cairn.Condition) {
 	for r := range v.ReplicasOf(s.ID) {
 		node := v.Node(r.Node)
 		host := v.HostWithoutPath(s.ID, node)
-		if host == "" || r.Want.Presence != cairn.Present {
+		// A node that is down has its own condition, and cannot see that a host has connected.
+		if host == "" || r.Want.Presence != cairn.Present || node.State == cairn.NodeDown {
 			continue
 		}
 		c := cairn.Condition{Health: cairn.HealthDegraded, Reason: cairn.ReasonNoPath, Message: fmt.Sprintf("host %s has no path to node %s, and could not follow a failover to it", host, node.Name)}
@@ -99,9 +134,22 @@ func (v *View) pathConditions(s *cairn.Share) (all []cairn.Condition) {
 	return all
 }
 
-// sharesThatMayLackPaths returns the IDs of all volumes that may have a path condition.
+// ActiveReplicasWithoutPaths returns the active replicas whose nodes report a missing path, once for
+// each such path.
+func (v *View) ActiveReplicasWithoutPaths() (all []*cairn.Replica) {
+	for f := range scanRows(v.failures, "") {
+		if s := v.Share(cairn.ShareID(f.Owner)); f.ID.Loop == cairn.LoopPath && s != nil {
+			if r := v.Replica(s.Active); r != nil && r.Node == f.Node {
+				all = append(all, r)
+			}
+		}
+	}
+	return all
+}
+
+// sharesThatMayLackPaths returns the IDs of the volumes whose hosts may not have been given a path.
 func (v *View) sharesThatMayLackPaths() (ids []string) {
-	for rule := range scanIndex(v.rules, rulesByNQN, "") {
+	for rule := range v.MultipathAttachments() {
 		if len(rule.Portals) > 0 {
 			ids = append(ids, string(rule.Share))
 		}

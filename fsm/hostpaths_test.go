@@ -49,6 +49,10 @@ func TestMultipathAttachments(t *testing.T) {
 		"path is added":         {script: single + attach + " portals=n3:1;" + promote},
 		"host starts to follow": {script: single + followed + promote},
 		"portal changes":        {script: both + fmt.Sprintf("node n2 version=%d portal=n2:2", CurrentVersion), health: cairn.HealthUnavailable},
+		"lost path/promotion":   {script: followed + "loop-fails n3 path s-z instance=h;" + promote, rejection: "no path to node n3", health: cairn.HealthDegraded},
+		"lost path/primary":     {script: both + "loop-fails n2 path s-z instance=h", health: cairn.HealthUnavailable},
+		"lost path/spare":       {script: followed + "loop-fails n1 path s-z instance=h;" + move, rejection: "no path to node n1"},
+		"lost path/detached":    {script: both + "loop-fails n3 path s-z instance=h; deny h"},
 		"node omits portal":     {script: single + fmt.Sprintf("node n3 version=%d", CurrentVersion), health: cairn.HealthDegraded},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -60,6 +64,8 @@ func TestMultipathAttachments(t *testing.T) {
 			for condition := range v.Conditions() {
 				if condition.Reason == cairn.ReasonNoPath {
 					health = condition.Health
+				} else if condition.Reason == cairn.LoopPath.Reason() {
+					t.Errorf("the loop has a condition of its own: %s", condition.Message)
 				}
 			}
 			if health != c.health {

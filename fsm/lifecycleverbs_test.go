@@ -71,7 +71,8 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 	"loop-fails": func(s *story, a *args) Command {
 		node := cairn.NodeID(a.positionalArg(0))
 		return &ReportLoops{Node: node, Failing: []cairn.LoopFailure{{
-			Node: cairn.NodeID(a.takeValue("node", string(node))), ID: cairn.LoopID{Loop: cairn.Loop(a.positionalArg(1))}, Owner: a.positionalArg(2), Message: a.takeValue("error", "broken"), Since: s.at,
+			Node: cairn.NodeID(a.takeValue("node", string(node))), ID: cairn.LoopID{Loop: cairn.Loop(a.positionalArg(1)), Instance: a.takeValue("instance", "")},
+			Owner: a.positionalArg(2), Message: a.takeValue("error", "broken"), Since: s.at,
 		}}}
 	},
 	"loop-recovers": func(_ *story, a *args) Command {

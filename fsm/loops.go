@@ -33,7 +33,7 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		if s := tx.Share(cairn.ShareID(old.Owner)); id.Loop == cairn.LoopBackup && s != nil && tx.BackupPlanOf(s) == (cairn.BackupPlan{}) {
 			continue // The loop stopped because its schedule was removed, so emit no recovery event.
 		}
-		if ref, project, ok := tx.ResourceByID(old.Owner); ok {
+		if ref, project, ok := tx.ResourceByID(old.Owner); ok && hasEvents(id.Loop) {
 			tx.emitEvent("loop.recovered", project, ref, ref, id.Loop, node.Name)
 		}
 	}
@@ -48,13 +48,16 @@ func (c *ReportLoops) apply(tx *Tx) (string, error) {
 		row.Message = truncateMessage(row.Message)
 		if old := getRow(tx.failures, loopFailureKey(c.Node, row.ID)); old != nil {
 			row.Since, row.LastSuccess = old.Since, old.LastSuccess
-		} else {
+		} else if hasEvents(row.ID.Loop) {
 			tx.emitEvent("loop.failing", project, ref, ref, row.ID.Loop, node.Name, row.Message)
 		}
 		putRow(tx, tx.failures, &row)
 	}
 	return string(c.Node), nil
 }
+
+// hasEvents is false for cairn.LoopPath, which also fails on spare nodes that no host needs yet.
+func hasEvents(loop cairn.Loop) bool { return loop != cairn.LoopPath }
 
 // dropLoopFailures removes the recorded loop failures of a node that will never report again.
 func (tx *Tx) dropLoopFailures(node cairn.NodeID) {

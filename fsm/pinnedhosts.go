@@ -44,7 +44,7 @@ func (v *View) checkHostsCanFollow(s *cairn.Share, to cairn.NodeID) error {
 		return v.checkHostsCanPause(s, "a change of its pool")
 	}
 	if node := v.Node(to); s.Protocol.Traits().Multipath && v.HostWithoutPath(s.ID, node) != "" {
-		return wrapf(cairn.ErrPrecondition, "%s: host %s has no path to node %s; attach it again, and connect the new path first", s.Ref(), v.HostWithoutPath(s.ID, node), node.Name)
+		return wrapf(cairn.ErrPrecondition, "%s: host %s has no path to node %s; attach it again, and connect all its portals first", s.Ref(), v.HostWithoutPath(s.ID, node), node.Name)
 	}
 	return v.CheckCanLeaveNode(s)
 }

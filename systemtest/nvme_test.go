@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
@@ -39,6 +40,15 @@ func (c *cluster) attachNVMe(host string, flags ...string) nvmeHost {
 	var attachment cairnv1.Attachment
 	c.mustRun(&attachment, append([]string{"volume", "attach", "db", "--host", host, "--initiator", "nqn.2027-01.test:" + host}, flags...)...)
 	return c.connectNVMe(&attachment)
+}
+
+// connectAll connects the paths that are missing, which Linux does by itself.
+func (h nvmeHost) connectAll() {
+	h.t.Helper()
+	h.waitUntil(syncTimeout, "all paths are connected", func(ctx context.Context) (bool, error) {
+		err := h.paths.ConnectAll(ctx)
+		return err == nil, err
+	})
 }
 
 // write fills the block with that number with it, without a flush.
@@ -78,11 +88,13 @@ func TestNVMeHostFollowsVolume(t *testing.T) {
 	c.mustSucceed(c.Start(t.Context(), 3))
 	c.mustRun(nil, "volume", "create", "db", "--size", "16MiB", "--type", "mirrored", "--proto", "nvme")
 	host := c.attachNVMe("web1")
+	host.connectAll()
 	c.mustSucceed(host.write(1))
 	c.mustRun(nil, "volume", "promote", "db", "--yes")
 	c.mustSucceed(host.write(2))
 	old := c.Server(c.primaryOf("db"))
 	c.mustSucceed(errors.Join(old.Kill(), host.write(3), c.Revive(t.Context(), old)))
+	host.connectAll()
 	c.awaitOutput("status", "is healthy")
 
 	added, err := c.Join(t.Context())
@@ -93,6 +105,7 @@ func TestNVMeHostFollowsVolume(t *testing.T) {
 	c.awaitOutput("status", "host web1 has no path to node "+added.Name)
 	host.paths.Close()
 	host = c.attachNVMe("web1")
+	host.connectAll()
 	c.awaitOutput("status", "is healthy")
 	c.mustRun(nil, "volume", "promote", "db", "--to", added.Name, "--yes")
 	c.mustSucceed(host.write(4))
@@ -111,6 +124,30 @@ func TestNVMeHostFollowsVolume(t *testing.T) {
 		t.Errorf("write of the replaced host: %v, want a rejection", err)
 	}
 	incoming.expectBlocks(6)
+}
+
+// TestNVMeHostThatOmitsPaths connects only one mirror, as if a firewall blocked the other nodes.
+func TestNVMeHostThatOmitsPaths(t *testing.T) {
+	t.Parallel()
+	c := newClusterWithConfig(t, local.Config{Executable: binary, ServesNVMe: true})
+	c.mustSucceed(c.Start(t.Context(), 3))
+	c.mustRun(nil, "volume", "create", "db", "--size", "16MiB", "--type", "mirrored", "--proto", "nvme")
+	var attachment cairnv1.Attachment
+	c.mustRun(&attachment, "volume", "attach", "db", "--host", "web1", "--initiator", "nqn.2027-01.test:web1")
+	first, data := c.primaryOf("db"), attachment.GetConnection().GetData()
+	portals := data.GetTargetPortals()
+	data.TargetPortals = portals[1:2]
+	host := c.connectNVMe(&attachment)
+	host.connectAll()
+	c.waitUntil(3*time.Minute, "the mirror takes over", func(context.Context) (bool, error) { return c.primaryOf("db") != first, nil })
+	c.mustSucceed(host.write(1))
+	c.awaitOutput("status", "host web1 has no path to node "+first)
+	c.expectOutput("volume promote db --yes --to "+first, 5, "host web1 has no path to node "+first)
+
+	host.paths.Close()
+	data.TargetPortals = portals
+	c.connectNVMe(&attachment).connectAll()
+	c.awaitOutput("status", "is healthy")
 }
 
 func TestNVMeHostWithoutKeysNeedsPermission(t *testing.T) {

@@ -19,7 +19,7 @@ type handovers struct {
 func (h *handovers) findShares(view *fsm.View) (shares []*cairn.Share) {
 	before := h.unservedSince
 	h.unservedSince = make(map[cairn.ReplicaID]time.Time)
-	for _, r := range slices.Concat(view.ReplicasThatCannotServe(), view.ReplicasAtBrokenLinks(), replicasInSlowPools(view)) {
+	for _, r := range slices.Concat(view.ReplicasThatCannotServe(), view.ReplicasAtBrokenLinks(), view.ActiveReplicasWithoutPaths(), replicasInSlowPools(view)) {
 		if s := view.Share(r.Share); s.Active == r.ID && policy.NeedsHandover(view, s) {
 			since, known := before[r.ID]
 			if !known {

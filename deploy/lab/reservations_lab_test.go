@@ -17,10 +17,10 @@ import (
 )
 
 // TestLabISCSIReservations fences one of two Linux hosts, which stay logged in while the volume
-// changes its primary. Both servers use the guest's only LIO, and one that starts removes all
+// changes its primary. All servers use the guest's only LIO, and one that starts removes all
 // targets. So the restarts precede the second replica.
 func TestLabISCSIReservations(t *testing.T) {
-	s := &lan{operator: &operator{T: t}, share: "volume/db", servers: 2, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
+	s := &lan{operator: &operator{T: t}, share: "volume/db", servers: 3, startedAt: time.Now(), timeoutScale: defaultTimeoutScale}
 	runCommand(t, "modprobe", "-a", "nbd", "target_core_iblock")
 	startInitiator(t)
 	s.createNetwork()
@@ -67,6 +67,12 @@ func TestLabISCSIReservations(t *testing.T) {
 	s.runCLIWhenReachable("replica", "add", s.share, "--zone", "zone-n1", "--timeout", "5m")
 	s.promoteMirror(s.share, first)
 	expectFence("promotion", loser, winner)
+
+	s.awaitMirrors(s.share)
+	s.net.Isolate(s.nodeForServer(first))
+	s.waitForFailover(first)
+	expectFence("failover", loser, winner)
+	s.net.Heal()
 
 	runCommand(t, "iscsiadm", "-m", "node", "--logoutall", "all")
 	s.runCLIWhenReachable("volume", "detach", "db", "--host", "loser", "--timeout", "5m")

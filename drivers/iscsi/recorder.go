@@ -3,6 +3,7 @@ package iscsi
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"slices"
@@ -37,10 +38,11 @@ type recorder struct {
 	logger  *slog.Logger
 	quiesce func(context.Context, drivers.ExportID) (resume func(), err error)
 
-	ctx     context.Context // done once the recorder is closed
-	cancel  context.CancelFunc
-	delay   io.Closer // nil if the server cannot delay responses
-	waiting atomic.Int64
+	ctx      context.Context // done once the recorder is closed
+	cancel   context.CancelFunc
+	delay    io.Closer // nil if the server cannot delay responses
+	delayErr error     // why it cannot
+	waiting  atomic.Int64
 
 	saving *semaphore.Weighted
 	// isInDoubt is set after a failed save, which may yet take effect. saving protects it.
@@ -61,11 +63,8 @@ func startRecorder(e *Exporter, server Restorer, spec drivers.ExportSpec) *recor
 	}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.resume()
-	var err error
-	// Most volumes never have a reservation, so this is no reason to reject the export.
-	if r.delay, err = server.DelayResponses(DiskOf(spec), r.awaitSaved); err != nil {
-		r.logger.Warn("changes of SCSI reservations are stored only after their hosts have the response", "delay", compareInterval, "error", err)
-	}
+	// Most volumes never have a reservation, so an error is no reason to reject the export.
+	r.delay, r.delayErr = server.DelayResponses(DiskOf(spec), r.awaitSaved)
 	go r.savePeriodically()
 	return r
 }
@@ -140,7 +139,7 @@ func (r *recorder) lockOutUntilSaved() {
 	resume()
 }
 
-// retryUntilSaved leaves it to savePeriodically to log a lasting error.
+// retryUntilSaved leaves it to savePeriodically to report a lasting error.
 func (r *recorder) retryUntilSaved(ctx context.Context) {
 	for r.save(ctx) != nil {
 		select {
@@ -154,20 +153,22 @@ func (r *recorder) retryUntilSaved(ctx context.Context) {
 func (r *recorder) savePeriodically() {
 	tick := time.NewTicker(compareInterval)
 	defer tick.Stop()
-	for hasFailed := false; ; {
+	defer r.store.Report(r.spec, nil)
+	for {
 		select {
 		case <-r.ctx.Done():
 			return
 		case <-tick.C:
 		}
-		err := r.save(r.ctx)
-		if errors.Is(err, errIncompleteTarget) || r.ctx.Err() != nil {
-			continue
+		switch err := r.save(r.ctx); {
+		case errors.Is(err, errIncompleteTarget) || r.ctx.Err() != nil:
+		case err != nil:
+			r.store.Report(r.spec, fmt.Errorf("a change of SCSI reservations cannot be stored, and locks the hosts out: %w", err))
+		case r.delayErr != nil && len(r.store.Load(r.spec)) > 0:
+			r.store.Report(r.spec, fmt.Errorf("a failover could undo the last %s of changes to SCSI reservations: %w", compareInterval, r.delayErr))
+		default:
+			r.store.Report(r.spec, nil)
 		}
-		if err != nil && !hasFailed {
-			r.logger.Error("cannot store the SCSI reservations of a volume", "error", err)
-		}
-		hasFailed = err != nil
 	}
 }
 

@@ -20,6 +20,14 @@ type faultyNode struct {
 	Restorer
 	mu             sync.Mutex
 	kernel, stored []cairn.Registration
+	saveErr        error
+	reported       error
+}
+
+func (n *faultyNode) Report(_ drivers.ExportSpec, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reported = err
 }
 
 func (n *faultyNode) register(all ...cairn.Registration) {
@@ -52,8 +60,38 @@ func (n *faultyNode) Load(drivers.ExportSpec) []cairn.Registration {
 func (n *faultyNode) Save(_ context.Context, _ drivers.ExportSpec, all []cairn.Registration) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.stored = all
-	return nil
+	if n.saveErr == nil {
+		n.stored = all
+	}
+	return n.saveErr
+}
+
+func TestRecorderReportsChangesThatCouldBeLost(t *testing.T) {
+	held := []cairn.Registration{{Initiator: "a", Key: 1, HeldType: 5}}
+	for name, c := range map[string]struct {
+		kernel        []cairn.Registration
+		saveErr, want error
+	}{
+		"no reservation":   {},
+		"stored late":      {kernel: held, want: cairn.ErrNotSupported},
+		"cannot be stored": {kernel: held, saveErr: cairn.ErrNoSpace, want: cairn.ErrNoSpace},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := &faultyNode{kernel: c.kernel, saveErr: c.saveErr}
+				r := startRecorder(NewExporter(Config{Server: n, Registrations: n, Logger: slog.New(slog.DiscardHandler)}), n, drivers.ExportSpec{})
+				r.setTarget(&TargetConfig{})
+				<-time.After(compareInterval)
+				if synctest.Wait(); !errors.Is(n.reported, c.want) {
+					t.Errorf("the recorder reports %v, want %v", n.reported, c.want)
+				}
+				err := r.close()
+				if synctest.Wait(); err != nil || n.reported != nil {
+					t.Errorf("closing returns %v, and the recorder still reports %v", err, n.reported)
+				}
+			})
+		})
+	}
 }
 
 func TestRecorderStoresOnlyCompleteTargets(t *testing.T) {

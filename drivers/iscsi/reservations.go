@@ -16,6 +16,9 @@ type RegistrationStore interface {
 	Load(spec drivers.ExportSpec) []cairn.Registration
 	// Save replaces the volume's registrations durably. After an error, it may still take effect.
 	Save(ctx context.Context, spec drivers.ExportSpec, all []cairn.Registration) error
+	// Report tells the operator why a change of the volume's registrations could be lost, or with
+	// nil that it cannot.
+	Report(spec drivers.ExportSpec, err error)
 }
 
 // Restorer is the interface of a Server whose Open restores TargetConfig.Registrations when it

@@ -1,6 +1,10 @@
 package loops
 
-import "github.com/prometheus/client_golang/prometheus"
+import (
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/cairn-storage/cairn"
+)
 
 // Collector is a prometheus.Collector for a node's background loops. Its labels contain no names of
 // user resources.
@@ -28,6 +32,9 @@ func (c *Collector) Describe(out chan<- *prometheus.Desc) {
 // Collect implements prometheus.Collector.
 func (c *Collector) Collect(out chan<- prometheus.Metric) {
 	for loop, sum := range c.tracker.Summaries() {
+		if loop == cairn.LoopPath { // Only some of its failures affect health.
+			continue
+		}
 		out <- prometheus.MustNewConstMetric(c.failing, prometheus.GaugeValue, float64(sum.Failing), string(loop))
 		if !sum.LastSuccess.IsZero() {
 			out <- prometheus.MustNewConstMetric(c.lastSuccess, prometheus.GaugeValue, float64(sum.LastSuccess.Unix()), string(loop))

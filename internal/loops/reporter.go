@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"slices"
 	"strings"
 	"time"
 
@@ -17,6 +18,8 @@ const (
 	// retry, and replication retries only once per interval, 10 s by default.
 	grace       = 15 * time.Second
 	backupGrace = 5 * time.Second
+	// pathGrace covers two of Linux's attempts to reconnect, which are 10 s apart by default.
+	pathGrace = 30 * time.Second
 	// resendInterval limits how often one failure is written to the Raft log, because its message
 	// may differ each time.
 	resendInterval = time.Minute
@@ -161,11 +164,13 @@ func isConclusive(loop cairn.Loop) bool {
 }
 
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {
-	if isConclusive(loop) {
+	switch {
+	case isConclusive(loop):
 		return 0
-	}
-	if loop == cairn.LoopBackup {
+	case loop == cairn.LoopBackup:
 		return r.scaleTimeout(backupGrace)
+	case loop == cairn.LoopPath:
+		return pathGrace // The cluster's patience does not slow a host down.
 	}
 	return r.scaleTimeout(grace)
 }
@@ -206,9 +211,13 @@ func (r *Reporter) resourceDependingOnLoop(view *fsm.View, id cairn.LoopID) stri
 		if s != nil && !s.Deleted() && view.BackupPlanOf(s) != (cairn.BackupPlan{}) && view.Replica(s.Active).Node == r.Node {
 			return id.Instance
 		}
-	case cairn.LoopPermissions, cairn.LoopRecycle, cairn.LoopSync:
+	case cairn.LoopPermissions, cairn.LoopRecycle, cairn.LoopSync, cairn.LoopReservations:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && replica.Role == cairn.RoleActive {
 			return string(replica.Share)
+		}
+	case cairn.LoopPath:
+		if rule := view.Rule(cairn.RuleID(id.Instance)); rule != nil && slices.Contains(view.ExpectedPaths(rule), r.Node) {
+			return string(rule.Share)
 		}
 	case cairn.LoopSpace, cairn.LoopLastSpace:
 		if replica := view.Replica(cairn.ReplicaID(id.Instance)); replica != nil && hasSpaceCheck(view.Share(replica.Share), replica) {

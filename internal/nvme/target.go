@@ -155,6 +155,18 @@ func (t *Target) unregister(c *controller) {
 	}
 }
 
+// Paths returns the attachments whose hosts have a controller on this node.
+func (t *Target) Paths() (attachments []cairn.RuleID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, hosts := range t.controllers {
+		for _, c := range hosts {
+			attachments = append(attachments, c.rule.ID)
+		}
+	}
+	return attachments
+}
+
 func (t *Target) findController(volume cairn.ShareID, host string) *controller {
 	t.mu.Lock()
 	defer t.mu.Unlock()

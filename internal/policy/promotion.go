@@ -39,7 +39,7 @@ func handoverTriggers(v *fsm.View, share *cairn.Share) fitness.Defects {
 		triggers &^= fitness.BlockedPort // The firewall may block only the other nodes.
 	}
 	if canMoveUnnoticed(v, share) {
-		triggers |= fitness.BrokenLink
+		triggers |= fitness.BrokenLink | fitness.NoPath
 		if v.Pool(active.Pool).Fault.Healthy() { // A failed pool cannot take part.
 			triggers |= fitness.SlowDisk
 		}
@@ -79,6 +79,8 @@ func (p Roles) HandOver(share *cairn.Share, standbys []Candidate, isConfirmed bo
 	case triggers&fitness.FailedChecks != 0:
 		// A standby with the same failure would not help, whatever else it does better.
 		c.Trigger, n, triggers = "node "+node+" cannot serve it", urgent, triggers&fitness.FailedChecks
+	case triggers&fitness.NoPath != 0:
+		c.Trigger, n, triggers = "a host has no path to node "+node, urgent, fitness.NoPath
 	case triggers&fitness.BrokenLink != 0:
 		c.Trigger = "node " + node + " cannot reach a standby"
 	default:

@@ -228,7 +228,7 @@ func remediationAdvice(c cairn.Condition) string {
 	case cairn.ReasonNoAddress:
 		return "assign one, and let the clients mount or attach it again: cairn " + string(c.Resource.Kind) + " set-address --help"
 	case cairn.ReasonNoPath:
-		return "attach it to that host again, and connect the new path there: cairn volume attach --help"
+		return "attach it to that host again, connect every portal there, and check the firewalls in between: cairn volume attach --help"
 	case cairn.ReasonResuming:
 		return "wait a few seconds; for what the node is doing: cairn why " + target
 	case cairn.ReasonRestoring:
@@ -279,6 +279,8 @@ func remediationAdvice(c cairn.Condition) string {
 			return "connect as a user with the level admin, and rename or delete what has that name, or fix the error; the node then creates the home folder by itself"
 		}
 		return "wait for the conversion, or fix its error; for files that stay open, select 'Replace all child object permission entries' on their folder in Windows; for closed ones, add a rule with the level admin; the node checks again by itself"
+	case cairn.LoopReservations.Reason():
+		return "promote a replica on another node, and check this node's kernel and log: cairn volume promote --help"
 	case cairn.LoopFlush.Reason():
 		return "extend or repair the pool; then detach all hosts, attach them again, and check their file systems: cairn volume detach --help"
 	case cairn.LoopReplication.Reason():

@@ -214,7 +214,7 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	}
 	exporter := iscsi.NewExporter(iscsi.Config{
 		Server: server, Portals: portals, Listen: listen, Guard: guard, Logger: n.logger, ConnectDevice: n.localDevices.track(devices.Connect),
-		Secrets: n.attachmentSecrets(), Registrations: registrationStore{n.member},
+		Secrets: n.attachmentSecrets(), Registrations: registrationStore{n.member, n.newReplicaResultRecorder(cairn.LoopReservations)},
 	})
 	gate, err := n.newFencedExporter(ctx, fence.Config{
 		Protocol: cairn.ProtocolISCSI, Exporter: exporter, Guard: guard, Logger: n.logger,

@@ -14,7 +14,9 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/fsm"
 	"github.com/cairn-storage/cairn/internal/block/export"
+	"github.com/cairn-storage/cairn/internal/loops"
 	"github.com/cairn-storage/cairn/internal/nvme"
+	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
 )
 
 // portalCheckInterval is how often a node checks that the cluster knows its portal.
@@ -92,7 +94,7 @@ func (c *NVMeConfig) open(_ context.Context, n *Node, config Config) (*protocolS
 		Secret: func(id cairn.RuleID) string { secret, _ := cairn.AttachmentSecret(key, id); return secret },
 	})
 	return &protocolServer{
-		protocol: cairn.ProtocolNVMe, exporter: nvmeServer{target, listener}, portal: portal.String(),
+		protocol: cairn.ProtocolNVMe, exporter: nvmeServer{target, listener}, portal: portal.String(), paths: target.Paths,
 		table: target.Table, serve: func(ctx context.Context) error { return target.Serve(ctx, listener) },
 	}, nil
 }
@@ -130,6 +132,42 @@ func (n *Node) republishMissingPortal(ctx context.Context) {
 			n.requestNodeRepublish()
 		}
 	}
+}
+
+// checkPaths reports the hosts that lack their path to this node, until ctx is done.
+func (n *Node) checkPaths(ctx context.Context) {
+	loops.PathCheck{Node: n.member.Identity().Node, Tracker: &n.loops, View: n.member.View, ListPaths: n.listPaths}.Run(ctx)
+}
+
+// listPaths implements loops.PathCheck.ListPaths.
+func (n *Node) listPaths(ctx context.Context, node cairn.NodeID) (map[cairn.RuleID]bool, error) {
+	var response *peerv1.ListPathsResponse
+	if node == n.member.Identity().Node {
+		response = n.localPaths()
+	} else if conn, err := n.member.Conn(ctx, node); err != nil {
+		return nil, err
+	} else if response, err = peerv1.NewConnectionServiceClient(conn).ListPaths(ctx, &peerv1.ListPathsRequest{}); err != nil {
+		return nil, err
+	}
+	paths := make(map[cairn.RuleID]bool)
+	for _, id := range response.GetAttachments() {
+		paths[cairn.RuleID(id)] = true
+	}
+	return paths, nil
+}
+
+func (n *Node) localPaths() *peerv1.ListPathsResponse {
+	response := &peerv1.ListPathsResponse{}
+	if server := n.served().servers[cairn.ProtocolNVMe]; server != nil {
+		for _, id := range server.paths() {
+			response.Attachments = append(response.Attachments, string(id))
+		}
+	}
+	return response
+}
+
+func (s connectionService) ListPaths(context.Context, *peerv1.ListPathsRequest) (*peerv1.ListPathsResponse, error) {
+	return s.node.localPaths(), nil
 }
 
 // nvmeCluster implements nvme.Cluster.

@@ -30,6 +30,7 @@ type protocolServer struct {
 	serve   func(context.Context) error
 	volumes *volumeServer         // only if that has service addresses
 	portal  string                // only for a multipath server
+	paths   func() []cairn.RuleID // the attachments that are connected to that server
 	start   func(context.Context) // lets Ganesha or Samba start; nil for other servers
 	stop    func()                // ends the server's goroutines; set by runProtocol
 }
@@ -179,6 +180,7 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 	}
 	if server.portal != "" {
 		run(n.republishMissingPortal)
+		run(n.checkPaths)
 	}
 	if volumes := server.volumes; volumes != nil {
 		run(volumes.addresses.Run)

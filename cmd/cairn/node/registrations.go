@@ -12,7 +12,12 @@ import (
 )
 
 // registrationStore implements iscsi.RegistrationStore in the replicated state.
-type registrationStore struct{ member *cluster.Node }
+type registrationStore struct {
+	member *cluster.Node
+	record func(cairn.ReplicaID, error)
+}
+
+func (s registrationStore) Report(spec drivers.ExportSpec, err error) { s.record(spec.ID.Replica, err) }
 
 // Load needs no quorum. This node has seen the command that started its primary, and with it all
 // that earlier primaries have saved.

@@ -29,6 +29,8 @@ type testStore struct {
 
 func (s *testStore) Load(drivers.ExportSpec) []cairn.Registration { return *s.saved.Load() }
 
+func (*testStore) Report(drivers.ExportSpec, error) {}
+
 func (s *testStore) Save(_ context.Context, _ drivers.ExportSpec, all []cairn.Registration) error {
 	if s.isCutOff.Load() {
 		s.failures.Add(1)

@@ -51,6 +51,18 @@ func (h *Host) Do(ctx context.Context, request func(*Controller) error) error {
 	}
 }
 
+// ConnectAll connects the paths that are missing or broken. Do connects only those that it needs.
+func (h *Host) ConnectAll(ctx context.Context) error {
+	var failures []error
+	for _, portal := range h.portals {
+		ping := func(c *Controller) error { return c.Ping(ctx) }
+		if h.try(ctx, portal, ping) != nil {
+			failures = append(failures, h.try(ctx, portal, ping))
+		}
+	}
+	return errors.Join(failures...)
+}
+
 func (h *Host) try(ctx context.Context, portal string, request func(*Controller) error) error {
 	if h.paths[portal] == nil {
 		config := h.config

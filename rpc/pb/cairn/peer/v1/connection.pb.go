@@ -342,6 +342,89 @@ func (x *Client) GetRemote() string {
 	return ""
 }
 
+// ListPathsRequest is empty.
+type ListPathsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPathsRequest) Reset() {
+	*x = ListPathsRequest{}
+	mi := &file_cairn_peer_v1_connection_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPathsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPathsRequest) ProtoMessage() {}
+
+func (x *ListPathsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_connection_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPathsRequest.ProtoReflect.Descriptor instead.
+func (*ListPathsRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_connection_proto_rawDescGZIP(), []int{6}
+}
+
+// ListPathsResponse includes the paths that are inaccessible.
+type ListPathsResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// IDs of the attachments.
+	Attachments   []string `protobuf:"bytes,1,rep,name=attachments,proto3" json:"attachments,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ListPathsResponse) Reset() {
+	*x = ListPathsResponse{}
+	mi := &file_cairn_peer_v1_connection_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ListPathsResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ListPathsResponse) ProtoMessage() {}
+
+func (x *ListPathsResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_peer_v1_connection_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ListPathsResponse.ProtoReflect.Descriptor instead.
+func (*ListPathsResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_peer_v1_connection_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *ListPathsResponse) GetAttachments() []string {
+	if x != nil {
+		return x.Attachments
+	}
+	return nil
+}
+
 var File_cairn_peer_v1_connection_proto protoreflect.FileDescriptor
 
 const file_cairn_peer_v1_connection_proto_rawDesc = "" +
@@ -364,10 +447,14 @@ const file_cairn_peer_v1_connection_proto_rawDesc = "" +
 	"\bprotocol\x18\x01 \x01(\tR\bprotocol\x12\x16\n" +
 	"\x06volume\x18\x02 \x01(\tR\x06volume\x12\x14\n" +
 	"\x05local\x18\x03 \x01(\tR\x05local\x12\x16\n" +
-	"\x06remote\x18\x04 \x01(\tR\x06remote2\xd4\x01\n" +
+	"\x06remote\x18\x04 \x01(\tR\x06remote\"\x12\n" +
+	"\x10ListPathsRequest\"5\n" +
+	"\x11ListPathsResponse\x12 \n" +
+	"\vattachments\x18\x01 \x03(\tR\vattachments2\xa4\x02\n" +
 	"\x11ConnectionService\x12i\n" +
 	"\x12PublishConnections\x12(.cairn.peer.v1.PublishConnectionsRequest\x1a).cairn.peer.v1.PublishConnectionsResponse\x12T\n" +
-	"\vListClients\x12!.cairn.peer.v1.ListClientsRequest\x1a\".cairn.peer.v1.ListClientsResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
+	"\vListClients\x12!.cairn.peer.v1.ListClientsRequest\x1a\".cairn.peer.v1.ListClientsResponse\x12N\n" +
+	"\tListPaths\x12\x1f.cairn.peer.v1.ListPathsRequest\x1a .cairn.peer.v1.ListPathsResponseB<Z:github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1;peerv1b\x06proto3"
 
 var (
 	file_cairn_peer_v1_connection_proto_rawDescOnce sync.Once
@@ -381,7 +468,7 @@ func file_cairn_peer_v1_connection_proto_rawDescGZIP() []byte {
 	return file_cairn_peer_v1_connection_proto_rawDescData
 }
 
-var file_cairn_peer_v1_connection_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_cairn_peer_v1_connection_proto_msgTypes = make([]protoimpl.MessageInfo, 8)
 var file_cairn_peer_v1_connection_proto_goTypes = []any{
 	(*PublishConnectionsRequest)(nil),  // 0: cairn.peer.v1.PublishConnectionsRequest
 	(*Connection)(nil),                 // 1: cairn.peer.v1.Connection
@@ -389,16 +476,20 @@ var file_cairn_peer_v1_connection_proto_goTypes = []any{
 	(*ListClientsRequest)(nil),         // 3: cairn.peer.v1.ListClientsRequest
 	(*ListClientsResponse)(nil),        // 4: cairn.peer.v1.ListClientsResponse
 	(*Client)(nil),                     // 5: cairn.peer.v1.Client
+	(*ListPathsRequest)(nil),           // 6: cairn.peer.v1.ListPathsRequest
+	(*ListPathsResponse)(nil),          // 7: cairn.peer.v1.ListPathsResponse
 }
 var file_cairn_peer_v1_connection_proto_depIdxs = []int32{
 	1, // 0: cairn.peer.v1.PublishConnectionsRequest.connections:type_name -> cairn.peer.v1.Connection
 	5, // 1: cairn.peer.v1.ListClientsResponse.clients:type_name -> cairn.peer.v1.Client
 	0, // 2: cairn.peer.v1.ConnectionService.PublishConnections:input_type -> cairn.peer.v1.PublishConnectionsRequest
 	3, // 3: cairn.peer.v1.ConnectionService.ListClients:input_type -> cairn.peer.v1.ListClientsRequest
-	2, // 4: cairn.peer.v1.ConnectionService.PublishConnections:output_type -> cairn.peer.v1.PublishConnectionsResponse
-	4, // 5: cairn.peer.v1.ConnectionService.ListClients:output_type -> cairn.peer.v1.ListClientsResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
+	6, // 4: cairn.peer.v1.ConnectionService.ListPaths:input_type -> cairn.peer.v1.ListPathsRequest
+	2, // 5: cairn.peer.v1.ConnectionService.PublishConnections:output_type -> cairn.peer.v1.PublishConnectionsResponse
+	4, // 6: cairn.peer.v1.ConnectionService.ListClients:output_type -> cairn.peer.v1.ListClientsResponse
+	7, // 7: cairn.peer.v1.ConnectionService.ListPaths:output_type -> cairn.peer.v1.ListPathsResponse
+	5, // [5:8] is the sub-list for method output_type
+	2, // [2:5] is the sub-list for method input_type
 	2, // [2:2] is the sub-list for extension type_name
 	2, // [2:2] is the sub-list for extension extendee
 	0, // [0:2] is the sub-list for field type_name
@@ -415,7 +506,7 @@ func file_cairn_peer_v1_connection_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_peer_v1_connection_proto_rawDesc), len(file_cairn_peer_v1_connection_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   8,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

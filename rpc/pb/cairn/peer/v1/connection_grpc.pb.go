@@ -21,6 +21,7 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	ConnectionService_PublishConnections_FullMethodName = "/cairn.peer.v1.ConnectionService/PublishConnections"
 	ConnectionService_ListClients_FullMethodName        = "/cairn.peer.v1.ConnectionService/ListClients"
+	ConnectionService_ListPaths_FullMethodName          = "/cairn.peer.v1.ConnectionService/ListPaths"
 )
 
 // ConnectionServiceClient is the client API for ConnectionService service.
@@ -33,6 +34,8 @@ type ConnectionServiceClient interface {
 	PublishConnections(ctx context.Context, in *PublishConnectionsRequest, opts ...grpc.CallOption) (*PublishConnectionsResponse, error)
 	// ListClients returns the node's clients that reconnect only to the address that they use now.
 	ListClients(ctx context.Context, in *ListClientsRequest, opts ...grpc.CallOption) (*ListClientsResponse, error)
+	// ListPaths returns the attachments whose multipath hosts are connected to the node.
+	ListPaths(ctx context.Context, in *ListPathsRequest, opts ...grpc.CallOption) (*ListPathsResponse, error)
 }
 
 type connectionServiceClient struct {
@@ -63,6 +66,16 @@ func (c *connectionServiceClient) ListClients(ctx context.Context, in *ListClien
 	return out, nil
 }
 
+func (c *connectionServiceClient) ListPaths(ctx context.Context, in *ListPathsRequest, opts ...grpc.CallOption) (*ListPathsResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(ListPathsResponse)
+	err := c.cc.Invoke(ctx, ConnectionService_ListPaths_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // ConnectionServiceServer is the server API for ConnectionService service.
 // All implementations must embed UnimplementedConnectionServiceServer
 // for forward compatibility.
@@ -73,6 +86,8 @@ type ConnectionServiceServer interface {
 	PublishConnections(context.Context, *PublishConnectionsRequest) (*PublishConnectionsResponse, error)
 	// ListClients returns the node's clients that reconnect only to the address that they use now.
 	ListClients(context.Context, *ListClientsRequest) (*ListClientsResponse, error)
+	// ListPaths returns the attachments whose multipath hosts are connected to the node.
+	ListPaths(context.Context, *ListPathsRequest) (*ListPathsResponse, error)
 	mustEmbedUnimplementedConnectionServiceServer()
 }
 
@@ -88,6 +103,9 @@ func (UnimplementedConnectionServiceServer) PublishConnections(context.Context, 
 }
 func (UnimplementedConnectionServiceServer) ListClients(context.Context, *ListClientsRequest) (*ListClientsResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method ListClients not implemented")
+}
+func (UnimplementedConnectionServiceServer) ListPaths(context.Context, *ListPathsRequest) (*ListPathsResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method ListPaths not implemented")
 }
 func (UnimplementedConnectionServiceServer) mustEmbedUnimplementedConnectionServiceServer() {}
 func (UnimplementedConnectionServiceServer) testEmbeddedByValue()                           {}
@@ -146,6 +164,24 @@ func _ConnectionService_ListClients_Handler(srv interface{}, ctx context.Context
 	return interceptor(ctx, in, info, handler)
 }
 
+func _ConnectionService_ListPaths_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(ListPathsRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(ConnectionServiceServer).ListPaths(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: ConnectionService_ListPaths_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(ConnectionServiceServer).ListPaths(ctx, req.(*ListPathsRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // ConnectionService_ServiceDesc is the grpc.ServiceDesc for ConnectionService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +196,10 @@ var ConnectionService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "ListClients",
 			Handler:    _ConnectionService_ListClients_Handler,
+		},
+		{
+			MethodName: "ListPaths",
+			Handler:    _ConnectionService_ListPaths_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
