@@ -150,9 +150,9 @@ upgrade: build ## test a rolling upgrade, a rollback, and chaos with both versio
 	bin/cairn chaos run --earlier "$$(tools/release build $(FROM))" --protocols $(if $(filter 0.3.0,$(shell tools/release included $(FROM))),nbd-sync,webdav) \
 	  --seed $(or $(SEED),26) --duration 40s --settle 90s --faults version,kill,power,stall,partition,restart,drain,transfer --report "$${REPORT:-$$(mktemp -d)}"
 
-chaos: build ## inject faults into real servers, in three runs from SEED; REPORT is a directory for the reports
+chaos: build ## inject faults into real servers, in four runs from SEED; REPORT is a directory for the reports
 	@set -e; report="$${REPORT:-$$(mktemp -d)}"; echo "reports in $$report"; \
-	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync,nfs-sync" "$$((seed + 2)) 3 nbd-sync rot,partition"; do set -- $$run; \
+	seed=$(or $(SEED),11); for run in "$$seed 3" "$$((seed + 1)) 5 webdav,nbd,nbd-sync,nfs-sync" "$$((seed + 2)) 3 nbd-sync rot,partition" "$$((seed + 3)) 3 nvme-sync kill,stall,power,blackout,partition,restart,drain"; do set -- $$run; \
 	  bin/cairn chaos run --seed "$$1" --nodes "$${2:-3}" --protocols "$${3:-webdav,nfs}" $${4:+--faults "$$4"} --duration 30s --settle 90s --report "$$report/$$1"; \
 	done
 

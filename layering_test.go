@@ -153,7 +153,7 @@ var layers = map[string][]string{
 	"chaos/nfs":                                   {"drivers/nfs/compound", "drivers/tool"},
 	"chaos/report":                                {"chaos/model", "chaos/validate"},
 	"chaos/scenarios":                             {"", "chaos", "drivers/dir", "drivers/image", "drivers/tool", "internal/fileserver/volumefs", "internal/testkit/busyclient", "internal/testkit/loggedimage", "rpc"},
-	"chaos/traffic":                               {"", "chaos/dav", "chaos/local", "chaos/model", "chaos/nfs", "drivers/nbd/client", "drivers/webdav", "internal/testkit/nfsclient", "rpc"},
+	"chaos/traffic":                               {"", "chaos/dav", "chaos/local", "chaos/model", "chaos/nfs", "drivers/nbd/client", "drivers/webdav", "internal/nvme/initiator", "internal/nvme/wire", "internal/testkit/nfsclient", "rpc"},
 	"chaos/validate":                              {"chaos/model"},
 	"chaos/virtual":                               {},
 	"cmd":                                         {"", "fsm", "audit", "backup", "barrier", "cluster", "console", "actors", "drivers", "replication", "failover", "gateway", "history", "internal", "program", "rpc", "schedule", "tracing", "usage", "webhook", "chaos", "cmd"},

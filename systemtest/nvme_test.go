@@ -46,7 +46,7 @@ func (c *cluster) attachNVMe(host string, flags ...string) nvmeHost {
 func (h nvmeHost) connectAll() {
 	h.t.Helper()
 	h.waitUntil(syncTimeout, "all paths are connected", func(ctx context.Context) (bool, error) {
-		err := h.paths.ConnectAll(ctx)
+		err := h.paths.CheckPaths(ctx)
 		return err == nil, err
 	})
 }
@@ -142,7 +142,7 @@ func TestNVMeHostThatOmitsPaths(t *testing.T) {
 	c.waitUntil(3*time.Minute, "the mirror takes over", func(context.Context) (bool, error) { return c.primaryOf("db") != first, nil })
 	c.mustSucceed(host.write(1))
 	c.awaitOutput("status", "host web1 has no path to node "+first)
-	c.expectOutput("volume promote db --yes --to "+first, 5, "host web1 has no path to node "+first)
+	c.expectOutput("volume promote db --yes --to "+first, 5, "host web1 has no path to the node")
 
 	host.paths.Close()
 	data.TargetPortals = portals

@@ -44,7 +44,7 @@ func (s *processCluster) attachOverNVMe(name string) *initiator.Host {
 	s.mustSucceed(err)
 	host := initiator.NewHost(initiator.Config{Host: "nqn.bench", Subsystem: data.Subsystem, Keys: cairn.DHCHAP{HostKey: key}}, data.Portals)
 	s.b.Cleanup(host.Close)
-	s.mustSucceed(host.ConnectAll(s.b.Context()))
+	s.mustSucceed(host.CheckPaths(s.b.Context()))
 	return host
 }
 
@@ -115,7 +115,8 @@ func runNVMeRequests(ctx context.Context, c *initiator.Controller, isWrite bool,
 func (r *report) benchNVMePauses(s *processCluster) {
 	ctx, host := s.b.Context(), s.attachOverNVMe("paused")
 	longestWriteDuring := func(do func() error) (longest time.Duration) {
-		s.mustSucceed(host.ConnectAll(ctx))
+		_ = host.CheckPaths(ctx) // This closes the path to a server that was killed.
+		s.mustSucceed(host.CheckPaths(ctx))
 		done, data := make(chan error, 1), randomData(4096)
 		go func() { done <- do() }()
 		for isLast := false; !isLast; {

@@ -98,8 +98,9 @@ type Item struct {
 
 // Protocols whose acknowledgements carry no epoch.
 const (
-	NFS = "nfs"
-	NBD = "nbd"
+	NFS  = "nfs"
+	NBD  = "nbd"
+	NVMe = "nvme"
 )
 
 // Ack describes a client's write of one test record that the server acknowledged. The checksum is
@@ -118,7 +119,7 @@ type Ack struct {
 
 // HasEpoch reports whether the acknowledgement should identify the committing node and epoch. Only
 // WebDAV responses can carry them.
-func (a Ack) HasEpoch() bool { return a.Protocol != NFS && a.Protocol != NBD }
+func (a Ack) HasEpoch() bool { return a.Protocol != NFS && a.Protocol != NBD && a.Protocol != NVMe }
 
 // Hold is a lock that a client took on a file in a share.
 type Hold struct {

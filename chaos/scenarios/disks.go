@@ -192,7 +192,7 @@ func recordChecksums(share *traffic.Share, dir string) (map[string]string, error
 	if share.IsOnVolume {
 		return nil, nil // It must lose no record, so a preserved one is no excuse.
 	}
-	if share.Protocol != cairn.ProtocolNBD {
+	if share.Protocol != cairn.ProtocolNBD && !share.IsSynchronous {
 		return fileChecksums(dir)
 	}
 	disk, err := readVolumeSnapshot(dir)
@@ -216,7 +216,7 @@ func readVolumeSnapshot(path string) ([]byte, error) {
 
 // snapshotChecksum returns one checksum for a snapshot, or "" if dir does not exist.
 func snapshotChecksum(share *traffic.Share, dir string) (string, error) {
-	if share.Protocol != cairn.ProtocolNBD && !share.IsOnVolume {
+	if share.Protocol != cairn.ProtocolNBD && !share.IsSynchronous && !share.IsOnVolume {
 		return treeChecksum(dir)
 	}
 	disk, err := readVolumeSnapshot(dir)

@@ -22,10 +22,17 @@ import (
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
-// SynchronousNBD is the name in Config.Protocols that adds a synchronous volume.
-const SynchronousNBD = "nbd-sync"
+// The names in Config.Protocols that add a synchronous volume. A run has at most one.
+const (
+	SynchronousNBD  = "nbd-sync"
+	SynchronousNVMe = "nvme-sync"
+)
 
-func (r *run) hasSynchronousVolume() bool { return slices.Contains(r.Protocols, SynchronousNBD) }
+func (r *run) hasSynchronousVolume() bool {
+	return slices.Contains(r.Protocols, SynchronousNBD) || r.usesNVMe()
+}
+
+func (r *run) usesNVMe() bool { return slices.Contains(r.Protocols, SynchronousNVMe) }
 
 func (r *run) hasRot() bool {
 	return slices.ContainsFunc(r.result.Plan, func(s Step) bool { return s.Fault.Name == fault.Rot })

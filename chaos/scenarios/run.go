@@ -207,7 +207,7 @@ func (r *run) setUpCluster(ctx context.Context) error {
 			}
 		}
 	}
-	config.Executable = programs[0]
+	config.Executable, config.ServesNVMe = programs[0], r.usesNVMe()
 	if r.Earlier != "" {
 		r.world.Versions = programs
 	}
@@ -287,7 +287,7 @@ func (r *run) setUpTraffic(ctx context.Context) error {
 	cfg := traffic.Config{
 		API: r.api, Prefix: fmt.Sprintf("chaos-%d", r.Seed), Seed: r.Seed, Slots: r.testProjectCount(), Shares: 2, Replicas: r.replicaCount(), Pause: 120 * time.Millisecond,
 		NFS: r.nfsTrafficConfig(), Volume: slices.Contains(r.Protocols, string(cairn.ProtocolNBD)), FirstRelease: r.canRunFirstRelease(),
-		SynchronousVolume: r.hasSynchronousVolume(),
+		SynchronousVolume: r.hasSynchronousVolume(), UsesNVMe: r.usesNVMe(),
 	}
 	if r.isLasting() { // Less load, so that the measured times are not those of a busy processor.
 		cfg.Slots, cfg.Shares, cfg.Pause, cfg.KeepsReplicas = 1, 1, 500*time.Millisecond, true

@@ -94,7 +94,7 @@ func (t *Traffic) Endpoints(ctx context.Context, share *Share) ([]Endpoint, erro
 		}
 		host, _, _ := strings.Cut(t.config.NFS.Service, "/")
 		return []Endpoint{t.newNFSEndpoint(share, host, putTimeout)}, nil
-	case cairn.ProtocolNBD:
+	case cairn.ProtocolNBD, cairn.ProtocolNVMe:
 		endpoint, err := t.newVolumeEndpoint(share)
 		if err != nil {
 			return nil, err

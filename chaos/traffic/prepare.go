@@ -125,7 +125,11 @@ func (t *Traffic) createSynchronousVolume(ctx context.Context, admin *client.Cli
 	if !t.config.SynchronousVolume {
 		return nil
 	}
-	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "mirrored", Type: "mirrored", Protocol: string(cairn.ProtocolNBD)})
+	protocol := cairn.ProtocolNBD
+	if t.config.UsesNVMe {
+		protocol = cairn.ProtocolNVMe
+	}
+	share, err := t.createShare(ctx, admin, &cairnv1.CreateShareRequest{Name: "mirrored", Type: "mirrored", Protocol: string(protocol)})
 	if err == nil {
 		share.IsSynchronous, t.shares = true, append(t.shares, share)
 	}

@@ -5,13 +5,9 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
 	"net"
-	"os"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"github.com/cairn-storage/cairn/chaos/model"
 	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
@@ -82,7 +78,7 @@ func (c *sectorClient) runRandomRequest(ctx context.Context) {
 	case c.hasFailed: // Look for damage before overwriting it.
 		err = c.endpoint.readExtents(ctx, c.own, extentWriters)
 	case dice < 2:
-		err = c.endpoint.runAndRecordIO(ctx, model.IO{Kind: model.IOFlush}, (*nbd.Client).Flush)
+		err = c.endpoint.runAndRecordIO(ctx, model.IO{Kind: model.IOFlush}, nbd.Request{Command: nbd.Flush}, nil)
 	case dice < 30:
 		err = c.endpoint.readExtents(ctx, c.random.IntN(extentCount), extentCount)
 	case dice < 35:
@@ -105,35 +101,15 @@ func (c *sectorClient) change(ctx context.Context, extent int, command uint16, v
 	if op.IsFUA {
 		q.Flags = nbd.FlagFUA
 	}
-	message := q.Append(nil)
+	var data []byte
 	if command == nbd.Write {
 		for i := range op.Versions {
 			op.Versions[i] = version
-			message = append(message, encodeSector(op.Sector+int64(i), version)...)
+			data = append(data, encodeSector(op.Sector+int64(i), version)...)
 		}
 	}
 	c.newest.Store(int64(extent))
-	return c.endpoint.runAndRecordIO(ctx, op, func(client *nbd.Client) error { return sendChange(client.Conn(), message) })
-}
-
-// sendChange sends a request and waits for its reply. The client's own methods can neither trim nor
-// write without FUA.
-func sendChange(conn net.Conn, message []byte) error {
-	if err := conn.SetDeadline(time.Now().Add(putTimeout)); err != nil {
-		return err
-	}
-	if _, err := conn.Write(message); err != nil {
-		return err
-	}
-	header := make([]byte, nbd.ReplySize)
-	if _, err := io.ReadFull(conn, header); err != nil {
-		return err
-	}
-	reply, err := nbd.ParseReply(header)
-	if err == nil && reply.Error != 0 {
-		err = fmt.Errorf("error %d of the server: %w", reply.Error, syscall.Errno(reply.Error))
-	}
-	return err
+	return c.endpoint.runAndRecordIO(ctx, op, q, data)
 }
 
 // ReadAllSectors adds a read of all extents of the synchronous volume to the history.
@@ -150,28 +126,24 @@ func (d *volumeEndpoint) readExtents(ctx context.Context, first, step int) error
 	data := make([]byte, extentSectors*model.SectorSize)
 	for extent := first; extent < extentCount; extent += step {
 		op := model.IO{Kind: model.IORead, Sector: firstSectorOf(extent), Versions: make([]uint64, extentSectors)}
-		err := d.runAndRecordIO(ctx, op, func(client *nbd.Client) error {
-			err := client.Read(data, op.Sector*model.SectorSize)
-			for i := range op.Versions {
-				op.Versions[i] = decodeSector(op.Sector+int64(i), data[i*model.SectorSize:][:model.SectorSize])
-			}
-			return err
-		})
-		if err != nil {
+		if err := d.runAndRecordIO(ctx, op, nbd.Request{Command: nbd.Read, Offset: uint64(op.Sector) * model.SectorSize}, data); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (d *volumeEndpoint) runAndRecordIO(ctx context.Context, op model.IO, do func(*nbd.Client) error) error {
-	return d.withConnection(ctx, func(client *nbd.Client) error {
+func (d *volumeEndpoint) runAndRecordIO(ctx context.Context, op model.IO, q nbd.Request, data []byte) error {
+	return d.withConnection(ctx, func(c volumeConnection) error {
 		op.Call = d.record.Now()
-		err := do(client)
+		err := c.execute(ctx, q, data)
 		op.Return, op.Outcome = d.record.Now(), model.Known
 		if err != nil {
-			// Only a primary that has closed the connection itself cannot read the request later.
-			op.Outcome, op.MayBeInTransit = model.Unknown, client.State.IsForwarded || errors.Is(err, os.ErrDeadlineExceeded)
+			op.Outcome, op.MayBeInTransit = model.Unknown, c.mayBeInTransit(err)
+		} else if op.Kind == model.IORead {
+			for i := range op.Versions {
+				op.Versions[i] = decodeSector(op.Sector+int64(i), data[i*model.SectorSize:][:model.SectorSize])
+			}
 		}
 		if err == nil || op.Kind == model.IOWrite {
 			d.record.updateVolume(func(v *model.VolumeHistory) { v.IOs = append(v.IOs, op) })

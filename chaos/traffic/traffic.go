@@ -29,6 +29,8 @@ type Config struct {
 	Volume   bool     // whether to create an additional volume
 	// SynchronousVolume adds a volume that is replicated synchronously.
 	SynchronousVolume bool
+	// UsesNVMe serves that volume over NVMe instead of NBD.
+	UsesNVMe bool
 	// KeepsReplicas stops clients from promoting, adding and removing the replicas of Shares.
 	KeepsReplicas bool
 	// FirstRelease restricts clients to the features of the first release, which has no groups.
@@ -58,6 +60,7 @@ type Traffic struct {
 	apis        []*client.Client
 	endpoints   []Endpoint
 	mounts      []*mountedClient // of the mirrored share
+	nvme        nvmeHost
 
 	stop    context.CancelFunc
 	abandon context.CancelFunc // interrupts the calls of mounts
@@ -287,6 +290,7 @@ func (t *Traffic) Close() error {
 	for _, endpoint := range t.endpoints {
 		endpoint.Close()
 	}
+	t.nvme.close()
 	for _, m := range t.mounts {
 		_ = m.client.Close() // The server may be gone.
 	}

@@ -30,16 +30,27 @@ const (
 	attachedHost  = "chaos"
 )
 
-// volumeEndpoint accesses the records on a volume over NBD. Like a host, it reattaches the volume
+// volumeConnection is a client's connection to a volume, over any protocol.
+type volumeConnection interface {
+	size() int64
+	// execute runs a request. data is the content of a write, or the buffer of a read.
+	execute(ctx context.Context, q nbd.Request, data []byte) error
+	// mayBeInTransit reports whether a write that has failed could still overwrite later ones.
+	mayBeInTransit(err error) bool
+	close()
+}
+
+// volumeEndpoint accesses the records on a volume. Like a host, it reattaches the volume
 // after losing the connection.
 type volumeEndpoint struct {
 	api    *client.Client
 	share  *Share
 	ca     *x509.CertPool
 	record *Record
+	nvme   *nvmeHost
 
 	mu     sync.Mutex
-	client *nbd.Client // nil while there is no connection
+	client volumeConnection // nil while there is no connection
 }
 
 func (t *Traffic) newVolumeEndpoint(share *Share) (*volumeEndpoint, error) {
@@ -47,33 +58,22 @@ func (t *Traffic) newVolumeEndpoint(share *Share) (*volumeEndpoint, error) {
 	if !ca.AppendCertsFromPEM(t.config.API.CA) {
 		return nil, errors.New("the CA of the cluster has no certificate")
 	}
-	endpoint := &volumeEndpoint{api: t.API(), share: share, ca: ca, record: t.Record}
+	endpoint := &volumeEndpoint{api: t.API(), share: share, ca: ca, record: t.Record, nvme: &t.nvme}
 	t.endpoints = append(t.endpoints, endpoint)
 	return endpoint, nil
 }
 
 // withConnection attaches the volume if necessary and calls do. After an error it closes the
 // connection, because the request's outcome is unknown.
-func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client) error) error {
+func (d *volumeEndpoint) withConnection(ctx context.Context, do func(volumeConnection) error) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.client == nil {
-		call := d.record.Now()
-		resp, err := d.api.Volumes().AttachVolume(ctx, &cairnv1.AttachVolumeRequest{Volume: d.share.ID, Host: attachedHost})
+		client, err := d.connect(ctx)
 		if err != nil {
 			return err
 		}
-		if d.share.IsSynchronous {
-			attachment := model.Attachment{ID: resp.GetAttachment().GetId(), Call: call, Return: d.record.Now()}
-			d.record.updateVolume(func(v *model.VolumeHistory) { v.Attachments = append(v.Attachments, attachment) })
-		}
-		urls := resp.GetAttachment().GetUrls()
-		if len(urls) == 0 {
-			return fmt.Errorf("volume %s: is not served: %w", d.share.Name, cairn.ErrUnavailable)
-		}
-		if d.client, err = nbd.Dial(ctx, urls[0], d.ca, putTimeout); err != nil {
-			return err
-		}
+		d.client = client
 	}
 	err := do(d.client)
 	if d.share.IsSynchronous && isIOError(err) {
@@ -81,10 +81,34 @@ func (d *volumeEndpoint) withConnection(ctx context.Context, do func(*nbd.Client
 		d.record.updateVolume(func(v *model.VolumeHistory) { v.Errors = append(v.Errors, message) })
 	}
 	if err != nil {
-		_ = d.client.Close()
+		d.client.close()
 		d.client = nil
 	}
 	return err
+}
+
+func (d *volumeEndpoint) connect(ctx context.Context) (volumeConnection, error) {
+	call, request := d.record.Now(), &cairnv1.AttachVolumeRequest{Volume: d.share.ID, Host: attachedHost}
+	if d.share.Protocol == cairn.ProtocolNVMe {
+		request.Initiator, request.Paths = attachedNQN, "followed"
+	}
+	resp, err := d.api.Volumes().AttachVolume(ctx, request)
+	if err != nil {
+		return nil, err
+	}
+	if d.share.IsSynchronous {
+		attachment := model.Attachment{ID: resp.GetAttachment().GetId(), Call: call, Return: d.record.Now()}
+		d.record.updateVolume(func(v *model.VolumeHistory) { v.Attachments = append(v.Attachments, attachment) })
+	}
+	urls := resp.GetAttachment().GetUrls()
+	switch {
+	case len(urls) == 0:
+		return nil, fmt.Errorf("volume %s: is not served: %w", d.share.Name, cairn.ErrUnavailable)
+	case d.share.Protocol == cairn.ProtocolNVMe:
+		return d.nvme.connect(resp.GetAttachment().GetConnection().GetData(), d)
+	}
+	client, err := nbd.Dial(ctx, urls[0], d.ca, putTimeout)
+	return nbdConnection{client}, err
 }
 
 // Put implements Endpoint.
@@ -93,20 +117,20 @@ func (d *volumeEndpoint) Put(ctx context.Context, name string, content []byte) (
 	if err != nil || headerSize+len(name)+len(content) > blockSize {
 		return Committer{}, fmt.Errorf("%s: cannot be stored in a block of the volume", name)
 	}
-	return Committer{}, d.withConnection(ctx, func(c *nbd.Client) error {
+	return Committer{}, d.withConnection(ctx, func(c volumeConnection) error {
 		if (at+1)*blockSize > d.recordSpace(c) {
 			return fmt.Errorf("%s: %w", name, cairn.ErrNoSpace)
 		}
-		return c.Write(encodeRecordBlock(name, content), at*blockSize)
+		return c.execute(ctx, nbd.Request{Command: nbd.Write, Flags: nbd.FlagFUA, Offset: uint64(at * blockSize), Length: blockSize}, encodeRecordBlock(name, content))
 	})
 }
 
 // recordSpace returns how many bytes at the start of the volume may hold records.
-func (d *volumeEndpoint) recordSpace(c *nbd.Client) int64 {
+func (d *volumeEndpoint) recordSpace(c volumeConnection) int64 {
 	if d.share.IsSynchronous {
 		return extentsStart
 	}
-	return c.Size
+	return c.size()
 }
 
 func encodeRecordBlock(name string, content []byte) []byte {
@@ -159,11 +183,11 @@ func (d *volumeEndpoint) List(ctx context.Context) ([]string, error) {
 // readAllRecords reads every block that may contain a record.
 func (d *volumeEndpoint) readAllRecords(ctx context.Context) (map[string][]byte, error) {
 	var disk []byte
-	err := d.withConnection(ctx, func(c *nbd.Client) error {
+	err := d.withConnection(ctx, func(c volumeConnection) error {
 		end := min(d.recordSpace(c)/blockSize, int64(d.share.records.Load())+1) * blockSize
 		disk = make([]byte, end)
 		for at := int64(0); at < end; at += blocksPerRead * blockSize {
-			if err := c.Read(disk[at:min(at+blocksPerRead*blockSize, end)], at); err != nil {
+			if err := c.execute(ctx, nbd.Request{Command: nbd.Read, Offset: uint64(at)}, disk[at:min(at+blocksPerRead*blockSize, end)]); err != nil {
 				return err
 			}
 		}
@@ -177,6 +201,6 @@ func (d *volumeEndpoint) Close() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.client != nil {
-		_ = d.client.Close()
+		d.client.close()
 	}
 }

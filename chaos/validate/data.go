@@ -16,7 +16,7 @@ import (
 // acknowledge writes. Once a write is acknowledged, no later write may be acknowledged in an older
 // epoch.
 //
-// NFS and NBD acknowledgements carry no epoch, so NothingLost covers them instead. If the old
+// NFS, NBD and NVMe acknowledgements carry no epoch, so NothingLost covers them instead. If the old
 // replica acknowledges such a write after a failover, the record is missing from the share.
 func OneWriter(acks []model.Ack) []Violation {
 	var found []Violation

@@ -90,13 +90,16 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".\n\nOnly with --lasting: 
 			if f.nodes < 1 || f.nodes > dev.MaxNodes || f.duration <= 0 || f.settle <= 0 {
 				return usagef("chaos run: want --nodes from 1 to %d, and --duration and --settle above 0", dev.MaxNodes)
 			}
-			if err := checkFlagValues("--protocols", f.protocols, []string{"webdav", "nfs", "nbd", scenarios.SynchronousNBD, scenarios.SynchronousNFS, scenarios.Programs}); err != nil {
+			if err := checkFlagValues("--protocols", f.protocols, []string{"webdav", "nfs", "nbd", scenarios.SynchronousNBD, scenarios.SynchronousNVMe, scenarios.SynchronousNFS, scenarios.Programs}); err != nil {
 				return err
 			}
 			if slices.Contains(f.protocols, scenarios.Programs) && (!f.lasting || !slices.Contains(f.protocols, scenarios.SynchronousNFS)) {
 				return usagef("chaos run: --protocols: programs needs --lasting and nfs-sync")
 			}
-			for _, name := range []string{scenarios.SynchronousNBD, scenarios.SynchronousNFS} {
+			if slices.Contains(f.protocols, scenarios.SynchronousNVMe) && (f.lasting || f.earlier != "" || slices.Contains(f.protocols, scenarios.SynchronousNBD)) {
+				return usagef("chaos run: --protocols: nvme-sync cannot be used with nbd-sync, --lasting or --earlier")
+			}
+			for _, name := range []string{scenarios.SynchronousNBD, scenarios.SynchronousNVMe, scenarios.SynchronousNFS} {
 				if slices.Contains(f.protocols, name) && (f.nodes < 3 || slices.Contains(f.protocols, "nfs")) {
 					return usagef("chaos run: --protocols: %s needs 3 nodes or more, and cannot be used with nfs", name)
 				}
@@ -117,7 +120,7 @@ Faults: ` + strings.Join(chaosfault.Names(), ", ") + ".\n\nOnly with --lasting: 
 	flags.DurationVar(&f.duration, "duration", time.Minute, "how long to run clients and inject faults")
 	flags.DurationVar(&f.settle, "settle", 30*time.Second, "how long the cluster may take to converge after the last fault")
 	flags.StringSliceVar(&f.faults, "faults", nil, "inject only these `FAULTS` (default: all that this machine supports, except rot)")
-	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, nbd for a volume, nbd-sync for a synchronous volume, nfs-sync for a mirrored share, and programs for qemu-io, smbclient and libnfs")
+	flags.StringSliceVar(&f.protocols, "protocols", chaosProtocols, "`PROTOCOLS` that clients write records over: webdav (always included), nfs, nbd for a volume, nbd-sync or nvme-sync for a synchronous volume, nfs-sync for a mirrored share, and programs for qemu-io, smbclient and libnfs")
 	flags.BoolVar(&f.lasting, "lasting", false, "start faults that do not end, and check that the cluster serves and repairs itself")
 	flags.StringSliceVar(&f.targets, "targets", nil, "with --lasting, the `ROLES` of the faulty node: "+strings.Join(scenarios.LastingTargets(), ", ")+" (default: all)")
 	flags.Uint64Var(&f.seed, "seed", 0, "repeat the decisions of the run with this `SEED` (default: random)")

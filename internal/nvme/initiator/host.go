@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -19,29 +20,63 @@ const (
 	connectTimeout = 2 * time.Second
 )
 
-// Host uses whichever path to a volume is accessible. It is not safe for concurrent use.
+// Host uses whichever path to a volume is accessible. It is safe for concurrent use.
 type Host struct {
-	config  Config
-	portals []string
-	paths   map[string]*Controller
+	config Config
+
+	mu    sync.Mutex
+	paths []*hostPath // The one that has last executed a request is first.
+}
+
+type hostPath struct {
+	portal string
+
+	mu         sync.Mutex
+	controller *Controller // nil while the path is not connected
 }
 
 // NewHost returns a host that has not connected yet. It ignores config.Dial.
 func NewHost(config Config, portals []string) *Host {
-	return &Host{config: config, portals: slices.Clone(portals), paths: make(map[string]*Controller)}
+	h := &Host{config: config}
+	h.AddPortals(portals)
+	return h
+}
+
+// AddPortals adds a path for each portal that has none.
+func (h *Host) AddPortals(portals []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, portal := range portals {
+		if !slices.ContainsFunc(h.paths, func(p *hostPath) bool { return p.portal == portal }) {
+			h.paths = append(h.paths, &hostPath{portal: portal})
+		}
+	}
+}
+
+func (h *Host) listPaths() []*hostPath {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.paths)
+}
+
+func (h *Host) prefer(p *hostPath) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	i := slices.Index(h.paths, p)
+	h.paths[0], h.paths[i] = p, h.paths[0]
 }
 
 // Do repeats a request until a path has executed it, the host is rejected, or ctx is done.
 func (h *Host) Do(ctx context.Context, request func(*Controller) error) error {
 	for {
 		var failures []error
-		for i, portal := range h.portals {
-			err := h.try(ctx, portal, request)
+		for _, p := range h.listPaths() {
+			err := p.try(ctx, h.config, request)
 			if status, _ := errors.AsType[wire.Status](err); err == nil || status&wire.DoNotRetry != 0 || errors.Is(err, cairn.ErrDenied) {
-				h.portals[0], h.portals[i] = portal, h.portals[0]
+				h.prefer(p)
 				return err
 			}
-			failures = append(failures, fmt.Errorf("portal %s: %w", portal, err))
+			failures = append(failures, fmt.Errorf("portal %s: %w", p.portal, err))
 		}
 		select {
 		case <-time.After(retryInterval):
@@ -51,42 +86,64 @@ func (h *Host) Do(ctx context.Context, request func(*Controller) error) error {
 	}
 }
 
-// ConnectAll connects the paths that are missing or broken. Do connects only those that it needs.
-func (h *Host) ConnectAll(ctx context.Context) error {
-	var failures []error
-	for _, portal := range h.portals {
-		ping := func(c *Controller) error { return c.Ping(ctx) }
-		if h.try(ctx, portal, ping) != nil {
-			failures = append(failures, h.try(ctx, portal, ping))
-		}
+// CheckPaths connects the missing paths, and closes those that do not respond. Do connects only
+// the paths that it needs.
+func (h *Host) CheckPaths(ctx context.Context) error {
+	paths := h.listPaths()
+	failures := make([]error, len(paths))
+	var checks sync.WaitGroup
+	for i, p := range paths {
+		checks.Go(func() {
+			failures[i] = p.try(ctx, h.config, func(c *Controller) error {
+				ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+				defer cancel()
+				return c.Ping(ctx)
+			})
+		})
 	}
+	checks.Wait()
 	return errors.Join(failures...)
 }
 
-func (h *Host) try(ctx context.Context, portal string, request func(*Controller) error) error {
-	if h.paths[portal] == nil {
-		config := h.config
-		config.Dial = func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", portal) }
-		connecting, cancel := context.WithTimeout(ctx, connectTimeout)
-		defer cancel()
-		c, err := Connect(connecting, config)
-		if err != nil {
-			return err
-		}
-		h.paths[portal] = c
+// try runs a request, and closes the path unless the node has responded.
+func (p *hostPath) try(ctx context.Context, config Config, request func(*Controller) error) error {
+	c, err := p.connect(ctx, config)
+	if err != nil {
+		return err
 	}
-	err := request(h.paths[portal])
+	err = request(c)
 	if _, isAnswered := errors.AsType[wire.Status](err); err != nil && !isAnswered {
-		h.paths[portal].Close()
-		delete(h.paths, portal)
+		p.close(c)
 	}
 	return err
 }
 
+func (p *hostPath) connect(ctx context.Context, config Config) (_ *Controller, err error) {
+	// The timeout includes the wait for the attempts of other requests.
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.controller == nil {
+		config.Dial = func(ctx context.Context) (net.Conn, error) { return new(net.Dialer).DialContext(ctx, "tcp", p.portal) }
+		p.controller, err = Connect(ctx, config)
+	}
+	return p.controller, err
+}
+
+// close closes the path if it still has that controller. nil matches any.
+func (p *hostPath) close(c *Controller) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.controller != nil && (c == nil || c == p.controller) {
+		p.controller.Close()
+		p.controller = nil
+	}
+}
+
 // Close closes all paths, without a flush.
 func (h *Host) Close() {
-	for _, c := range h.paths {
-		c.Close()
+	for _, p := range h.listPaths() {
+		p.close(nil)
 	}
-	clear(h.paths)
 }
