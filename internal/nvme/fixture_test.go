@@ -41,9 +41,10 @@ type state struct {
 // fixture is a target with one file-backed volume. Hosts connect through in-memory pipes.
 type fixture struct {
 	testing.TB
-	target *Target
-	spec   drivers.ExportSpec
-	served sync.WaitGroup
+	target   *Target
+	spec     drivers.ExportSpec
+	served   sync.WaitGroup
+	stateDir string
 
 	mu    sync.Mutex
 	state state
@@ -96,9 +97,9 @@ func hostRule(nqn string, level cairn.AccessLevel) cairn.AccessRule {
 }
 
 func newFixture(t testing.TB) *fixture {
-	f := &fixture{TB: t}
+	f := &fixture{TB: t, stateDir: t.TempDir()}
 	f.target = New(Config{
-		Config: export.Config{Guard: f, Logger: slog.New(slog.DiscardHandler)}, Cluster: f, Portal: netip.MustParseAddrPort("10.0.0.1:4420"),
+		Config: export.Config{Guard: f, Logger: slog.New(slog.DiscardHandler), StateDir: f.stateDir}, Cluster: f, Portal: netip.MustParseAddrPort("10.0.0.1:4420"),
 		Secret: func(id cairn.RuleID) string { return string(id) }, IsPlain: func() bool { return f.current().isPlain },
 	})
 	f.spec = drivers.ExportSpec{

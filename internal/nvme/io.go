@@ -57,6 +57,10 @@ func (q *queue) startRequest(cmd *wire.Command, payload *export.Buffer) (_ reque
 		return r, false
 	}
 	volume := r.binding.volume
+	// Hosts replay nothing, and only a synchronous volume fences them after a power failure.
+	if volume.Settings().Spec.Primary == nil && (r.Command == client.Write || r.Command == client.WriteZeroes) {
+		r.Flags |= client.FlagFUA
+	}
 	if r.startedAt = volume.Now(); r.Command == client.Read && q.tryInlineRead(r) {
 		return r, false
 	}
@@ -277,12 +281,12 @@ func trim(r request) error {
 func (q *queue) finish(r request, err error) wire.Status {
 	defer r.binding.leave()
 	volume := r.binding.volume
-	switch volume.CountRequest(r.Request, r.startedAt); {
-	case err == nil:
-		return wire.Success
-	case errors.Is(err, cairn.ErrStale) || r.context().Err() != nil:
+	if err != nil && (errors.Is(err, cairn.ErrStale) || r.context().Err() != nil) {
 		r.binding.session.Abort()
-		return wire.PathInaccessible
+		return wire.PathInaccessible // The host repeats the request, which counts then.
+	}
+	if volume.CountRequest(r.Request, r.startedAt); err == nil {
+		return wire.Success
 	}
 	if volume.LogDeviceError(r.Request, err); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return wire.CapacityExceeded | wire.DoNotRetry

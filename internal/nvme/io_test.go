@@ -6,6 +6,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"testing"
@@ -157,6 +158,18 @@ func TestDurabilityReachesPrimary(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestChangesWithoutMirrorsAreDurable makes all flushes fail, which reveals the commands that need one.
+func TestChangesWithoutMirrorsAreDurable(t *testing.T) {
+	f := newFixture(t)
+	f.must(f.target.Unexport(t.Context(), f.spec.ID))
+	f.must(os.WriteFile(filepath.Join(f.stateDir, "failed-flush-"+string(f.spec.ID.Replica)), []byte("broken\n"+writer), 0o600))
+	f.publish()
+	host := f.connect(writer)
+	f.expect("read", host.Read(t.Context(), sector(""), 0), wire.Success)
+	f.expect("write", f.write(host, "data"), wire.InternalError)
+	f.expect("write zeroes", host.Zero(t.Context(), 0, 512), wire.InternalError)
 }
 
 // A flush that arrives during another one must not share it, because that may lack earlier writes.
