@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -27,7 +28,8 @@ func (r *report) benchNVMe(b *testing.B) {
 	b.Run("pause", func(b *testing.B) { r.benchNVMePauses(&processCluster{Cluster: s.Cluster, b: b}) })
 }
 
-func (s *processCluster) attachOverNVMe(name string) *initiator.Host {
+// attachOverNVMe returns the host's configuration and portals, of which the first is the primary's.
+func (s *processCluster) attachOverNVMe(name string) (initiator.Config, []string) {
 	s.runCLI("volume", "create", name, "--type", cairn.MirroredType, "--proto", "nvme", "--size", fmt.Sprint(nvmeSizeMiB, "MiB"))
 	var attachment struct {
 		Connection struct {
@@ -42,14 +44,35 @@ func (s *processCluster) attachOverNVMe(name string) *initiator.Host {
 	data := attachment.Connection.Data
 	key, err := cairn.ParseDHCHAPKey(data.Key)
 	s.mustSucceed(err)
-	host := initiator.NewHost(initiator.Config{Host: "nqn.bench", Subsystem: data.Subsystem, Keys: cairn.DHCHAP{HostKey: key}}, data.Portals)
-	s.b.Cleanup(host.Close)
-	s.mustSucceed(host.CheckPaths(s.b.Context()))
-	return host
+	return initiator.Config{Host: "nqn.bench", Subsystem: data.Subsystem, Keys: cairn.DHCHAP{HostKey: key}}, data.Portals
+}
+
+// batchingConn sends commands in batches, as the client of NBD does. A server's cost depends on that.
+type batchingConn struct {
+	net.Conn
+	depth   *int
+	waiting int
+	batch   []byte
+}
+
+func (c *batchingConn) Write(pdu []byte) (_ int, err error) {
+	if c.batch, c.waiting = append(c.batch, pdu...), c.waiting+1; c.waiting >= *c.depth {
+		_, err = c.Conn.Write(c.batch)
+		c.batch, c.waiting = c.batch[:0], 0
+	}
+	return len(pdu), err
 }
 
 func (r *report) benchNVMeCost(s *processCluster) {
-	b, host := s.b, s.attachOverNVMe("nvme")
+	b, depth := s.b, 1
+	config, portals := s.attachOverNVMe("nvme")
+	config.Dial = func(ctx context.Context) (net.Conn, error) {
+		conn, err := new(net.Dialer).DialContext(ctx, "tcp", portals[0])
+		return &batchingConn{Conn: conn, depth: &depth}, err
+	}
+	host, err := initiator.Connect(b.Context(), config)
+	s.mustSucceed(err)
+	defer host.Close()
 	client, err := s.newVolumeDialer(s.attachMirrored("nbd", cairn.MirroredType, nvmeSizeMiB).String())()
 	s.mustSucceed(err)
 	defer func() { s.mustSucceed(client.Close()) }()
@@ -64,14 +87,14 @@ func (r *report) benchNVMeCost(s *processCluster) {
 	for _, job := range []struct {
 		title              string
 		command            uint16
-		size, depth, count int
+		size, depth, count int // count is a multiple of depth
 	}{
 		{"256 KiB write, depth 4", nbd.Write, 256 << 10, 4, 1000}, // It also fills the volumes.
 		{"256 KiB read, depth 4", nbd.Read, 256 << 10, 4, 2000},
 		{"4 KiB read, depth 1", nbd.Read, 4096, 1, 20_000},
-		{"4 KiB read, depth 32", nbd.Read, 4096, 32, 50_000},
+		{"4 KiB read, depth 32", nbd.Read, 4096, 32, 51_200},
 		{"4 KiB write, depth 1", nbd.Write, 4096, 1, 5000},
-		{"4 KiB write, depth 32", nbd.Write, 4096, 32, 10_000},
+		{"4 KiB write, depth 32", nbd.Write, 4096, 32, 10_240},
 	} {
 		offsets := make([]int64, job.count)
 		for i := range offsets {
@@ -81,9 +104,10 @@ func (r *report) benchNVMeCost(s *processCluster) {
 		one := row{title: "NVMe/TCP, " + job.title + ": processor time of the primary against NBD", unit: "×", goal: goalAtMost(1)}
 		one.figures = measureRounds(func() float64 {
 			cost := costOf("nvme", func() error {
-				return host.Do(b.Context(), func(c *initiator.Controller) error {
-					return runNVMeRequests(b.Context(), c, job.command == nbd.Write, job.size, job.depth, offsets)
-				})
+				depth = job.depth
+				err := runNVMeRequests(b.Context(), host, job.command == nbd.Write, job.size, job.depth, offsets)
+				depth = 1
+				return errors.Join(err, host.Flush(b.Context()))
 			})
 			costs = append(costs, cost/float64(job.count)/float64(time.Microsecond))
 			return cost / costOf("nbd", func() error { _, err := other.runRequests(job.command, job.size, job.depth, offsets); return err })
@@ -109,11 +133,12 @@ func runNVMeRequests(ctx context.Context, c *initiator.Controller, isWrite bool,
 			return err
 		})
 	}
-	return errors.Join(group.Wait(), c.Flush(ctx))
+	return group.Wait()
 }
 
 func (r *report) benchNVMePauses(s *processCluster) {
-	ctx, host := s.b.Context(), s.attachOverNVMe("paused")
+	ctx, host := s.b.Context(), initiator.NewHost(s.attachOverNVMe("paused"))
+	defer host.Close()
 	longestWriteDuring := func(do func() error) (longest time.Duration) {
 		_ = host.CheckPaths(ctx) // This closes the path to a server that was killed.
 		s.mustSucceed(host.CheckPaths(ctx))
