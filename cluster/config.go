@@ -151,6 +151,10 @@ func (t Timing) scaleBy(n int) Timing {
 	return t
 }
 
+// connectTimeout limits the TLS handshake with another node. Unlike Dial, it grows with the cluster's
+// patience. A slow node would otherwise never reach its leader.
+func (t Timing) connectTimeout() time.Duration { return max(t.Dial, t.Election) }
+
 // maxSkew is the largest clock difference accepted when a node joins. Token and certificate expiry
 // and event timestamps use the wall clock; fencing does not.
 const maxSkew = 60 * time.Second

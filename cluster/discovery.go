@@ -46,7 +46,7 @@ func (n *Node) joinMissingPeers() {
 // It records each responding node's address as a dial hint.
 func (n *Node) broadcastHello(ctx context.Context, addresses []string) iter.Seq[*peerv1.HelloResponse] {
 	return func(yield func(*peerv1.HelloResponse) bool) {
-		ctx, cancel := context.WithTimeout(ctx, n.config.Timing.Dial)
+		ctx, cancel := context.WithTimeout(ctx, n.config.Timing.connectTimeout())
 		defer cancel()
 		responses := make(chan *peerv1.HelloResponse, len(addresses))
 		for _, address := range addresses {

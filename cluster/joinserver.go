@@ -32,7 +32,7 @@ func newJoinServer(n *Node) *grpc.Server {
 		grpc.MaxHeaderListSize(joinMessageLimit),
 		grpc.StaticStreamWindowSize(joinWindow), grpc.StaticConnWindowSize(joinWindow),
 		grpc.MaxConcurrentStreams(joinStreams),
-		grpc.ConnectionTimeout(n.config.Timing.Dial),
+		grpc.ConnectionTimeout(n.config.Timing.connectTimeout()),
 		grpc.KeepaliveParams(keepaliveParams(joinIdle)),
 	)
 	peerv1.RegisterJoinServiceServer(server, &joinServer{node: n})

@@ -101,7 +101,7 @@ func Open(_ context.Context, config Config) (_ *Node, err error) {
 	n.life.stopped, n.life.hostsChanged = make(chan error, 1), make(chan struct{}, 1)
 	n.life.hosts.Store(&config.Hosts)
 	n.life.ctx, n.life.cancel = context.WithCancel(context.Background())
-	n.peers = newPeers(id, n.rejectLostNodeCert, n.nodeAddresses, config.Network.Dial, config.Timing.Dial)
+	n.peers = newPeers(id, n.rejectLostNodeCert, n.nodeAddresses, config.Network.Dial, config.Timing)
 	n.router, n.prober = newRouter(n), n.newProber()
 	n.peers.router = n.router
 	interfaces := n.openSecondNetwork()

@@ -63,6 +63,25 @@ func TestEveryNodeReadsWhatWasWritten(t *testing.T) {
 	}
 }
 
+// TestSlowNodeReachesPatientCluster delays each connection for longer than Timing.Dial.
+func TestSlowNodeReachesPatientCluster(t *testing.T) {
+	t.Parallel()
+	c := clustertest.New(t)
+	c.Timing.Dial = 100 * time.Millisecond
+	c.Configure = func(_ int, config *cluster.Config) {
+		config.Network = &cluster.Network{Dial: func(ctx context.Context, address string) (net.Conn, error) {
+			select {
+			case <-time.After(2 * c.Timing.Dial):
+			case <-ctx.Done():
+			}
+			return new(net.Dialer).DialContext(ctx, "tcp", address)
+		}}
+	}
+	c.Grow(2)
+	createShareTypeOnLeader(t, c, "t")
+	mustReadShareType(t, c, c.Nodes[1], "t")
+}
+
 // TestLeaderFailover kills the leader. Another node must lead and accept writes, and the old leader
 // must be marked down, then up after it restarts.
 func TestLeaderFailover(t *testing.T) {

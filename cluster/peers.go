@@ -39,7 +39,7 @@ type peers struct {
 	addresses        func(cairn.NodeID) []string
 	dialAddress      Dial
 	router           *router
-	dialTimeout      time.Duration // timeout for connecting to another node
+	timing           Timing
 
 	mu     sync.Mutex
 	conns  map[cairn.NodeID]*grpc.ClientConn
@@ -47,9 +47,9 @@ type peers struct {
 	closed bool
 }
 
-func newPeers(id *Identity, checkIncarnation func(identity.Subject) error, addresses func(cairn.NodeID) []string, dial Dial, timeout time.Duration) *peers {
+func newPeers(id *Identity, checkIncarnation func(identity.Subject) error, addresses func(cairn.NodeID) []string, dial Dial, timing Timing) *peers {
 	return &peers{
-		identity: id, checkIncarnation: checkIncarnation, addresses: addresses, dialAddress: dial, dialTimeout: timeout,
+		identity: id, checkIncarnation: checkIncarnation, addresses: addresses, dialAddress: dial, timing: timing,
 		conns: make(map[cairn.NodeID]*grpc.ClientConn), hints: make(map[cairn.NodeID]string),
 	}
 }
@@ -88,8 +88,8 @@ func (p *peers) newConn(id cairn.NodeID, preferred reach.Path, options ...grpc.D
 			return p.router.dial(ctx, id, identity.ProtocolGRPC, preferred)
 		}),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: p.dialTimeout / 40, Multiplier: 1.6, Jitter: 0.2, MaxDelay: p.dialTimeout / 2},
-			MinConnectTimeout: p.dialTimeout,
+			Backoff:           backoff.Config{BaseDelay: p.timing.Dial / 40, Multiplier: 1.6, Jitter: 0.2, MaxDelay: p.timing.Dial / 2},
+			MinConnectTimeout: p.timing.connectTimeout(),
 		}),
 		// Never resend a request. The caller must determine whether the first attempt took effect.
 		grpc.WithDisableRetry(),
@@ -188,7 +188,7 @@ func (p *peers) dialAny(ctx context.Context, id cairn.NodeID, protocol string, c
 				conn, err := dialTLS(ctx, p.dialAddress, address, config)
 				attempts <- attempt{conn, address, err}
 			}()
-			next = time.After(p.dialTimeout / 16)
+			next = time.After(p.timing.Dial / 16)
 		}
 		select {
 		case done := <-attempts:
