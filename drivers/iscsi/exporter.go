@@ -11,56 +11,12 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/calls"
 	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
-
-// TargetConfig describes an iSCSI target and the disk that it exports.
-type TargetConfig struct {
-	Target
-	Disk Disk
-	Root string // path of the backing file or block device
-	Size int64  // size that hosts see, in bytes; Root may be larger
-	// SectorSize is the logical block size that hosts see, in bytes. 0 leaves it to the server.
-	SectorSize int64
-	// DeviceSectorSize is the logical block size of Root if it is a block device, and 0 for a file.
-	DeviceSectorSize int64
-	// FileID identifies the inode or device at Root. It changes when a revert replaces the disk.
-	FileID string
-	// Replica is the replica that has the disk.
-	Replica cairn.ReplicaID
-	// Epoch is the epoch of the replica's role. All sessions are closed when it changes.
-	Epoch uint64
-	// IsMirrored is set if Root is a Device, and CanZero if that can zero a range.
-	IsMirrored, CanZero bool
-	// Registrations has the stored SCSI persistent reservations, for a Restorer.
-	Registrations []cairn.Registration
-}
-
-// Server is an iSCSI target implementation, such as LIO or tgtd. Calls for one volume are
-// serialized. Calls for different volumes may be concurrent.
-type Server interface {
-	// Open creates or updates a target so that it admits exactly the configured hosts. The caller
-	// guarantees that an existing target of that name has the same disk, size and epoch. When Open
-	// returns, the sessions of removed hosts are closed. The other hosts keep their access.
-	Open(ctx context.Context, cfg TargetConfig) error
-	// Shut removes a target and waits for its in-flight requests. It succeeds if the target does
-	// not exist.
-	Shut(ctx context.Context, name string) error
-}
-
-// Pauser is an optional interface of a Server that can stop a target's I/O without losing its SCSI
-// persistent reservations. The server keeps the target's disk until the Shut method is called. Its
-// Open method must also resume a paused target, and accept a larger size for an open target.
-type Pauser interface {
-	// Pause closes the target's sessions and rejects logins until the next Open. It returns when no
-	// request is in progress. It succeeds for a target that is not open.
-	Pause(ctx context.Context, name string) error
-}
 
 // Config configures an Exporter.
 type Config struct {
@@ -313,79 +269,6 @@ func (e *Exporter) evictOtherReplicas(ctx context.Context, spec drivers.ExportSp
 	return nil
 }
 
-func matchAll(TargetConfig) bool { return true }
-
-// revokeAccess closes the sessions of hosts that have no rule any more. If the epoch or the disk
-// has changed, it closes all sessions.
-func (x *export) revokeAccess(ctx context.Context, server Server, spec drivers.ExportSpec, targets []Target) error {
-	for i := len(x.targets) - 1; i >= 0; i-- {
-		cfg := x.targets[i]
-		var remaining []Host
-		if at := slices.IndexFunc(targets, func(t Target) bool { return t.Name == cfg.Name }); at >= 0 && (cfg.IsMirrored || cfg.Root == spec.Root) && cfg.Epoch == spec.Epoch {
-			remaining = slices.DeleteFunc(slices.Clone(cfg.Hosts), func(h Host) bool { return !slices.Contains(targets[at].Hosts, h) })
-		}
-		switch {
-		case len(remaining) == 0:
-			if err := x.removeTargets(ctx, server, func(d TargetConfig) bool { return d.Name == cfg.Name }); err != nil {
-				return err
-			}
-		case len(remaining) < len(cfg.Hosts):
-			// Open would wait for requests that may never complete.
-			if pauser, ok := server.(Pauser); ok && cfg.IsMirrored {
-				if err := x.stopTarget(ctx, server, pauser.Pause, cfg.Name); err != nil {
-					return err
-				}
-			}
-			cfg.Hosts = remaining
-			if err := x.openTarget(ctx, server, cfg); err != nil {
-				return err
-			}
-			x.targets[i] = cfg
-		}
-	}
-	return nil
-}
-
-func (x *export) removeTargets(ctx context.Context, server Server, match func(TargetConfig) bool) error {
-	for _, cfg := range slices.Clone(x.targets) {
-		if !match(cfg) {
-			continue
-		}
-		if err := x.shutTarget(ctx, server, cfg); err != nil {
-			return err
-		}
-		x.targets = slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name })
-	}
-	return x.closeUnusedDevice()
-}
-
-func (x *export) openTargets(ctx context.Context, server Server, wanted []TargetConfig) error {
-	for _, cfg := range wanted {
-		x.targets = append(slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name }), cfg)
-		if err := x.openTarget(ctx, server, cfg); err != nil {
-			return err
-		}
-	}
-	x.isDisconnected.Store(false)
-	return nil
-}
-
-// pauseTargets stops all I/O on the export's targets. If the server is not a Pauser, it removes the
-// targets, which loses their reservations.
-func (x *export) pauseTargets(ctx context.Context, server Server) error {
-	stop := server.Shut
-	if pauser, ok := server.(Pauser); ok {
-		stop = pauser.Pause
-	}
-	x.paused = true
-	for _, cfg := range x.targets {
-		if err := x.stopTarget(ctx, server, stop, cfg.Name); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // Unexport closes the sessions of all hosts and waits for their in-flight requests.
 func (e *Exporter) Unexport(ctx context.Context, id drivers.ExportID) error {
 	x, spec := e.lookupExport(id)
@@ -457,51 +340,4 @@ func (e *Exporter) Fence(ctx context.Context, id cairn.ReplicaID, below uint64) 
 		return fmt.Errorf("fence %s: %w", id, err)
 	}
 	return nil
-}
-
-// resumeTimeout limits how long resuming a quiesced volume may take.
-const resumeTimeout = 30 * time.Second
-
-// Quiesce closes the volume's sessions. The hosts wait and log in again after resume is called. The
-// pause lasts several seconds, so it suits only occasional snapshots.
-func (e *Exporter) Quiesce(ctx context.Context, id drivers.ExportID) (resume func(), err error) {
-	x, spec := e.lookupExport(id)
-	if x == nil {
-		return func() {}, nil
-	}
-	if err := e.withDiskLock(ctx, spec, func() error { return x.pauseTargets(ctx, e.config.Server) }); err != nil {
-		// The failed pause may have locked out some hosts, so make the caller export the volume
-		// again.
-		e.markNeedsReexport(x)
-		return nil, fmt.Errorf("quiesce %s: %w", id, err)
-	}
-	reopen := sync.OnceFunc(func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
-		defer cancel()
-		if err := e.withDiskLock(ctx, spec, func() error { return e.resumeTargets(ctx, x, spec) }); err != nil {
-			e.config.Logger.Error("cannot resume the export of a volume after a snapshot", "volume", diskID(spec), "error", err)
-		}
-	})
-	stop := context.AfterFunc(ctx, reopen)
-	return func() { stop(); reopen() }, nil
-}
-
-func (e *Exporter) resumeTargets(ctx context.Context, x *export, spec drivers.ExportSpec) error {
-	if e.checkNotFencedOrRemoved(x, spec) != nil || !x.paused {
-		return nil // Another call has changed the export since the pause.
-	}
-	x.paused = false
-	err := x.openTargets(ctx, e.config.Server, slices.Clone(x.targets))
-	if err != nil {
-		e.markNeedsReexport(x)
-	}
-	return err
-}
-
-// markNeedsReexport makes Exports list the volume without rules, so that the caller exports it
-// again.
-func (e *Exporter) markNeedsReexport(x *export) {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	x.isApplied = false
 }
