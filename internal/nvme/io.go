@@ -265,10 +265,16 @@ func (q *queue) executeAlone(r request) {
 	q.release(r)
 }
 
+// trim counts as one operation, however many ranges it has. The host's timeout applies to all of them.
 func trim(r request) error {
+	part := client.Request{Command: client.Trim}
+	if err := r.binding.volume.Admit(r.context(), &part); err != nil {
+		return err
+	}
 	for b := range slices.Chunk(r.payload.Data(), rangeSize) {
 		for at, end := binary.LittleEndian.Uint64(b), binary.LittleEndian.Uint64(b[8:]); at < end; at += maxTrim {
-			if err := r.binding.volume.Change(r.context(), client.Request{Command: client.Trim, Offset: at, Length: uint32(min(maxTrim, end-at))}, nil); err != nil {
+			part.Offset, part.Length = at, uint32(min(maxTrim, end-at))
+			if err := r.binding.volume.Change(r.context(), part, nil); err != nil {
 				return err
 			}
 		}

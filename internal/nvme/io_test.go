@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn/drivers/drivertest/testseed"
 	"github.com/cairn-storage/cairn/internal/nvme/initiator"
@@ -129,6 +130,24 @@ func TestInvalidCommandsChangeNothing(t *testing.T) {
 			f.checkOnDisk("old")
 		})
 	}
+}
+
+func TestTrimCountsAsOneOperation(t *testing.T) {
+	inBubble(t, func(f *fixture) {
+		f.spec.Rate.Operations = 1
+		f.publish()
+		var ranges []byte
+		for first := range uint64(256) {
+			ranges = binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint32(append(ranges, 0, 0, 0, 0), 1), first)
+		}
+		host, start := f.connect(writer), time.Now()
+		for range 3 {
+			f.must(host.IO(f.Context(), initiator.NewCommand(wire.OpDataset, 1, 255, wire.FlagDeallocate), ranges))
+		}
+		if took := time.Since(start).Round(time.Second); took != 2*time.Second {
+			t.Errorf("three trims at one a second took %v", took)
+		}
+	})
 }
 
 func TestDurabilityReachesPrimary(t *testing.T) {
