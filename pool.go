@@ -155,6 +155,9 @@ const (
 	CapTenantNFS Capability = "tenant_nfs"
 	// CapNBDAddress means that the node's NBD server accepts connections at service addresses.
 	CapNBDAddress Capability = "nbd_address"
+	// CapLocalDisk means that the node can pass the requests of its iSCSI target through Cairn's
+	// process, which enforces rate limits.
+	CapLocalDisk Capability = "local_disk"
 )
 
 // HasLinearHistory reports whether the pool can replicate only the snapshots that the live data

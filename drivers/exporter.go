@@ -140,7 +140,7 @@ type ExportSpec struct {
 	Squash cairn.Squash `json:",omitzero"`
 	// SMB has the options of an SMB share. It is zero for snapshots.
 	SMB cairn.SMBOptions `json:",omitzero"`
-	// Rate limits the clients' I/O per second. It applies with Traits.Paced, or with a Primary.
+	// Rate limits the clients' I/O per second.
 	Rate cairn.Rate `json:",omitzero"`
 	// MultiAttach is set for volumes that several hosts may attach concurrently. It is not set for
 	// protocols that are fenced by a packet filter (Traits.Gated).
@@ -159,7 +159,7 @@ type ExportSpec struct {
 	IsNew bool `json:"-"`
 	// RolledBackAt is Share.RolledBackAt. File handles are valid only while it stays the same.
 	RolledBackAt int64 `json:"-"`
-	// DefersSyncs is Share.DefersSyncs, unless the share has a Rate.
+	// DefersSyncs is Share.DefersSyncs.
 	DefersSyncs bool `json:"-"`
 	// IsMounted is set if Root is on a mounted volume, whose device an NFS server must be able to read.
 	IsMounted bool `json:"-"`

@@ -36,6 +36,9 @@ type VolumeHarness struct {
 	Patience time.Duration
 	// Protocol selects the clauses that depend on its traits. It may be empty for a SCSI target.
 	Protocol cairn.Protocol
+	// Rate limits all volumes, and selects the clause of limits for a SCSI target. Such a target serves
+	// limited volumes in another way, so run the suite with and without it.
+	Rate cairn.Rate
 }
 
 // Host is a client that uses a volume as a disk. If its session ends, it logs in again
@@ -85,9 +88,15 @@ func VolumeExporterConformance(t *testing.T, h VolumeHarness) {
 		clauses = append(clauses, clause{"a snapshot beside its volume", (*volumeCase).testSnapshotAndVolumeExportsCoexist})
 	}
 	if traits.Holds { // The server is in this process, and sees each request.
-		clauses = append(clauses, clause{"each request checks the guard", (*volumeCase).testRequestsCheckPermission}, clause{"a limit delays requests", (*volumeCase).testRateIsLimited})
+		clauses = append(clauses, clause{"each request checks the guard", (*volumeCase).testRequestsCheckPermission})
 	} else {
 		clauses = append(clauses, clause{"the guard is checked", (*volumeCase).testExportChecksPermission})
+	}
+	switch {
+	case traits.Paced || h.Rate != cairn.Rate{}:
+		clauses = append(clauses, clause{"a limit delays requests", (*volumeCase).testRateIsLimited})
+	case traits.BypassesFilter:
+		clauses = append(clauses, clause{"a limit is rejected", (*volumeCase).testRateIsRejected})
 	}
 	for _, clause := range clauses {
 		t.Run(clause.name, func(t *testing.T) { clause.run(newVolumeCase(t, h)) })
@@ -111,7 +120,7 @@ func newVolumeCase(t *testing.T, h VolumeHarness) *volumeCase {
 	c := &volumeCase{T: t, h: h, ctx: ctx, guard: &fakeGuard{}}
 	c.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 4,
-		Size: volumeBlocks * VolumeBlock, Rules: []cairn.AccessRule{VolumeRule("web1", cairn.AccessRW)},
+		Size: volumeBlocks * VolumeBlock, Rate: h.Rate, Rules: []cairn.AccessRule{VolumeRule("web1", cairn.AccessRW)},
 	}
 	c.spec.Root = c.createDiskFile("disk", volumeBlocks)
 	c.e = h.New(t, c.guard)
@@ -365,18 +374,33 @@ func (c *volumeCase) testRequestsCheckPermission() {
 	}
 }
 
-// A busy machine only makes the writes slower, so the test does not depend on its speed.
+// testRateIsLimited adds, changes and removes a limit while a host is attached. A busy machine only
+// makes the writes slower, so the test does not depend on its speed.
 func (c *volumeCase) testRateIsLimited() {
+	c.spec.Rate = cairn.Rate{}
 	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
-	c.spec.Rate = cairn.Rate{Operations: 10}
-	c.mustExport(c.spec)
-	start := time.Now()
-	for block := range 6 {
-		c.expectWrite(host, block, 'a')
+	c.expectWrite(host, 0, 'a')
+	for i, rate := range []cairn.Rate{{Operations: 4}, {Bytes: 4 * VolumeBlock}, {}} {
+		c.spec.Rate = rate
+		c.mustExport(c.spec)
+		c.expectRead(host, 0, byte('a'+i)) // The host may have to log in again, which must not count.
+		start := time.Now()
+		for block := range 6 {
+			c.expectWrite(host, block, byte('b'+i))
+		}
+		if took := time.Since(start); rate != (cairn.Rate{}) && took < time.Second {
+			c.Errorf("limit %+v: six writes at four a second took %v", rate, took)
+		}
 	}
-	if took := time.Since(start); took < 300*time.Millisecond {
-		c.Errorf("six writes at ten a second took %v", took)
+}
+
+func (c *volumeCase) testRateIsRejected() {
+	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
+	c.spec.Rate = cairn.Rate{Operations: 100}
+	if _, err := c.e.Export(c.ctx, c.spec); !errors.Is(err, cairn.ErrNotSupported) {
+		c.Errorf("Export with a limit = %v, want cairn.ErrNotSupported", err)
 	}
+	c.expectWrite(host, 1, 'a')
 }
 
 func (c *volumeCase) testHostContinuesAfterUnexport() {

@@ -30,7 +30,7 @@ type Config struct {
 	Secrets Secrets
 	Guard   drivers.Guard
 	Logger  *slog.Logger
-	// ConnectDevice creates the device for a spec with a Primary. Nil rejects such specs.
+	// ConnectDevice creates the device for a spec with a Primary or a Rate. Nil rejects such specs.
 	ConnectDevice func(context.Context, drivers.ExportSpec) (Device, error)
 	// Registrations, if not nil, preserves the reservations of synchronous volumes.
 	Registrations RegistrationStore
@@ -55,7 +55,7 @@ type export struct {
 	paused    bool // whether Quiesce has paused the export since the last Export
 
 	source source
-	device Device // nil unless a synchronous volume has targets
+	device Device // nil unless a volume that needs one has targets
 	// isDisconnected is set while hosts are locked out because their requests had to be failed.
 	isDisconnected atomic.Bool
 
@@ -76,9 +76,9 @@ func NewExporter(config Config) *Exporter {
 	return &Exporter{config: config, served: make(map[drivers.ExportID]*export), fences: make(map[cairn.ReplicaID]uint64)}
 }
 
-// Close stops serving synchronous volumes, and closes the Server if it implements io.Closer.
+// Close stops serving the volumes with a Device, and closes the Server if it implements io.Closer.
 func (e *Exporter) Close() error {
-	err := e.unexportMirrored()
+	err := e.unexportDevices()
 	if closer, ok := e.config.Server.(io.Closer); ok {
 		return errors.Join(err, closer.Close())
 	}
@@ -102,7 +102,7 @@ func (*Exporter) CheckPool(info drivers.Info) error {
 func (e *Exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.ExportLocation, error) {
 	targets, err := e.config.Fabric.Targets(spec, e.config.Secrets)
 	if err == nil {
-		err = cmp.Or(e.checkServiceAddress(spec), e.checkPrimary(spec))
+		err = cmp.Or(e.checkServiceAddress(spec), e.checkCanHaveDevice(spec))
 	}
 	if err == nil {
 		err = e.config.Guard.Check(spec.ID.Replica, spec.Epoch)
@@ -178,13 +178,15 @@ func (e *Exporter) applySpec(ctx context.Context, spec drivers.ExportSpec, targe
 		if err := x.removeTargets(ctx, e.config.Server, func(old TargetConfig) bool { return old.Size > disk.size || old.Size < disk.size && !canGrow }); err != nil {
 			return err
 		}
-		if spec.Primary != nil {
+		if needsDevice(spec) {
 			if err := e.prepareReservations(ctx, x, spec, wanted); err != nil {
 				return err
 			}
 			if err := e.routeThroughDevice(ctx, x, spec, wanted); err != nil {
 				return err
 			}
+		}
+		if spec.Primary != nil {
 			e.ensureRecorder(x, spec, wanted)
 		}
 		if err := x.openTargets(ctx, e.config.Server, wanted); err != nil {

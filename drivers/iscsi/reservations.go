@@ -44,7 +44,12 @@ func (e *Exporter) prepareReservations(ctx context.Context, x *export, spec driv
 		return nil
 	}
 	server, canRestore := e.config.Server.(Restorer)
-	if !canRestore {
+	switch {
+	case spec.Primary == nil && canRestore: // The leftover would be outdated when the volume becomes synchronous.
+		return server.SaveLeftover(DiskOf(spec), spec.Epoch, func([]cairn.Registration) error { return nil })
+	case spec.Primary == nil:
+		return nil
+	case !canRestore:
 		if hasWritableTarget(wanted) && len(store.Load(spec)) > 0 {
 			return fmt.Errorf("its hosts use SCSI reservations, which this node's iSCSI server cannot restore; promote a replica on a node with lio, or detach all hosts to clear them: %w", cairn.ErrPrecondition)
 		}

@@ -26,9 +26,10 @@ func ResetConnections(portals []netip.AddrPort) error {
 	return nil
 }
 
-func checkCanResetConnections() error {
+// CheckCanResetConnections returns why ResetConnections would fail, or nil. A Device needs it.
+func CheckCanResetConnections() error {
 	if err := rawnet.CheckAbort(); err != nil {
-		return fmt.Errorf("a synchronous volume needs a kernel with CONFIG_INET_DIAG_DESTROY to be served over iSCSI (%v): %w", err, cairn.ErrNotSupported)
+		return fmt.Errorf("a synchronous or limited volume needs a kernel with CONFIG_INET_DIAG_DESTROY to be served over iSCSI (%v): %w", err, cairn.ErrNotSupported)
 	}
 	return nil
 }

@@ -15,6 +15,7 @@ type TargetConfig struct {
 	// SectorSize is the logical block size that hosts see, in bytes. 0 leaves it to the server.
 	SectorSize int64
 	// DeviceSectorSize is the logical block size of Root if it is a block device, and 0 for a file.
+	// For a Device, it is that of the disk below. The Device itself accepts any SectorSize.
 	DeviceSectorSize int64
 	// FileID identifies the inode or device at Root. It changes when a revert replaces the disk.
 	FileID string

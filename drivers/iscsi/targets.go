@@ -54,6 +54,7 @@ func (x *export) removeTargets(ctx context.Context, server Server, match func(Ta
 }
 
 func (x *export) openTargets(ctx context.Context, server Server, wanted []TargetConfig) error {
+	defer x.liftLimit()()
 	for _, cfg := range wanted {
 		x.targets = append(slices.DeleteFunc(x.targets, func(d TargetConfig) bool { return d.Name == cfg.Name }), cfg)
 		if err := x.openTarget(ctx, server, cfg); err != nil {

@@ -122,7 +122,7 @@ func TestLabISERConformance(t *testing.T) {
 		mustRunShell(t, "! iscsiadm -m session | grep -v ^iser:")
 		return awaitDisk(t, session+"/device/target*/*:1/block/*", func() {}), nil
 	}
-	drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{Login: login, Patience: 5 * time.Minute, New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
+	drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{Protocol: cairn.ProtocolISER, Login: login, Patience: 5 * time.Minute, New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
 		logger := slog.New(slog.NewTextHandler(t.Output(), nil))
 		server, err := New(t.Context(), Config{Listen: listen, IsISER: true, Logger: logger})
 		if err != nil {

@@ -7,6 +7,7 @@
 package lio
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -34,7 +35,7 @@ type Config struct {
 	Files  Files
 	Logger *slog.Logger
 	// RemoveDevices removes the iscsi.Devices of an earlier process. New calls it once their hosts
-	// are disconnected. It is nil if synchronous volumes are not served.
+	// are disconnected. It is nil if the server gets no such devices.
 	RemoveDevices func(context.Context) error
 }
 
@@ -284,7 +285,7 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 		return "", err
 	case strings.ContainsAny(cfg.Root, ",\n"):
 		return "", fmt.Errorf("the kernel's target cannot use a path with a comma or a line break: %q: %w", cfg.Root, cairn.ErrNotSupported)
-	case device && (cfg.SectorSize == 0 || cfg.SectorSize >= cfg.DeviceSectorSize):
+	case device && (cfg.IsMirrored || cfg.SectorSize == 0 || cfg.SectorSize >= cfg.DeviceSectorSize):
 		// Use the iblock backstore for a device, unless hosts need smaller sectors than the device
 		// has. Smaller sectors require the page cache, which only the fileio backstore uses.
 		kind, control = "iblock", "udev_path="+cfg.Root+",readonly=0"
@@ -309,6 +310,9 @@ func (s *Server) ensureBackstore(cfg iscsi.TargetConfig) (string, error) {
 		setting{"wwn/vendor_id", iscsi.Vendor}, setting{"wwn/product_id", iscsi.Product},
 		setting{"wwn/revision", iscsi.Revision}, setting{"enable", "1"}, setting{"wwn/vpd_unit_serial", cfg.Disk.Serial},
 		setting{"alua/default_tg_pt_gp/alua_access_type", "1"})
+	if cfg.IsMirrored { // Hosts must see the same sectors as without the iscsi.Device.
+		cfg.SectorSize = cmp.Or(cfg.SectorSize, cfg.DeviceSectorSize)
+	}
 	if err == nil && cfg.SectorSize != 0 {
 		err = s.writeAttrs(dir+"/attrib", setting{"block_size", strconv.FormatInt(cfg.SectorSize, 10)})
 	}

@@ -47,8 +47,8 @@ func (s *Server) Disconnect(_ context.Context, targets []iscsi.TargetConfig) err
 	return iscsi.ResetConnections(portals)
 }
 
-// removeMirroredTargets removes the synchronous volumes that an earlier process has left among the
-// named targets. Their requests wait until the devices are removed, and then fail.
+// removeMirroredTargets removes those of the named targets that use an iscsi.Device of an earlier
+// process. Their requests wait until the devices are removed, and then fail.
 func (s *Server) removeMirroredTargets(ctx context.Context, names []string) error {
 	var targets []iscsi.TargetConfig
 	for _, name := range names {

@@ -88,7 +88,7 @@ func (s *Server) reuseOrRemoveRetainedTarget(ctx context.Context, cfg iscsi.Targ
 		return nil
 	}
 	alias, err := s.readAttr(old.disk + "/alias")
-	if err == nil && (old.name != cfg.Name || alias != diskAlias(cfg)) {
+	if errors.Is(err, fs.ErrNotExist) || err == nil && (old.name != cfg.Name || alias != diskAlias(cfg)) {
 		err = s.dropReservation(ctx, old.name, "the volume has changed")
 	}
 	if err != nil {

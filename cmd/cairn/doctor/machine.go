@@ -78,7 +78,7 @@ func checkModule(root, name string) Finding {
 		}
 	}
 	if name == node.ModuleNBD {
-		return adviceFinding("kernel %s has no module %s, so this node cannot serve synchronous volumes over iSCSI", release, name)
+		return adviceFinding("kernel %s has no module %s, so this node cannot serve synchronous or limited volumes over iSCSI", release, name)
 	}
 	return problemFinding("kernel %s has no module %s; install the package with it, or another kernel", release, name)
 }

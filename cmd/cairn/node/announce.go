@@ -66,6 +66,7 @@ func (n *Node) describePool(ctx context.Context, p *pools.Pool) (cairn.Pool, err
 	}
 	n.config.ShareServers.addTenantCapability(&row)
 	served.addAddressCapabilities(&row)
+	served.addLocalDiskCapability(&row)
 	if err := served.addVolumeShareCapabilities(ctx, &row, p.Driver()); err != nil {
 		return row, fmt.Errorf("pool %q: %w", p.Config.Name, err)
 	}

@@ -28,8 +28,8 @@ func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.M
 			}
 		}
 		roots := n.actor.ExportedRoots(external...)
-		for id, path := range n.localDevices.paths.Range {
-			roots[id.(cairn.ReplicaID)] = path.(string)
+		for id, device := range n.localDevices.devices.Range {
+			roots[id.(cairn.ReplicaID)] = device.(iscsi.Device).Path()
 		}
 		maps.Copy(roots, n.mounter.Devices())
 		err := kernel.Collect(roots, add)
@@ -41,10 +41,10 @@ func (n *Node) newIOMeter(files *webdav.Exporter, logger *slog.Logger) *iostat.M
 	}}
 }
 
-// localDevices tracks the block devices through which iSCSI targets serve synchronous volumes.
-// Their statistics show the hosts' requests on every kind of pool.
+// localDevices tracks the block devices through which iSCSI targets serve synchronous or limited
+// volumes. Their statistics show the hosts' requests on every kind of pool.
 type localDevices struct {
-	paths sync.Map // from cairn.ReplicaID to the device's path
+	devices sync.Map // from cairn.ReplicaID to iscsi.Device
 }
 
 type connectDeviceFunc = func(context.Context, drivers.ExportSpec) (iscsi.Device, error)
@@ -56,9 +56,20 @@ func (l *localDevices) track(connect func(context.Context, drivers.ExportSpec) (
 		if err != nil {
 			return nil, err
 		}
-		l.paths.Store(spec.ID.Replica, device.Path())
-		return trackedDevice{device, func() { l.paths.CompareAndDelete(spec.ID.Replica, device.Path()) }}, nil
+		l.devices.Store(spec.ID.Replica, device)
+		return trackedDevice{device, func() { l.devices.CompareAndDelete(spec.ID.Replica, device) }}, nil
 	}
+}
+
+// flushFailures is like export.Table.FlushFailures.
+func (l *localDevices) flushFailures() map[cairn.ReplicaID]error {
+	failures := make(map[cairn.ReplicaID]error)
+	for id, device := range l.devices.Range {
+		if d, ok := device.(interface{ FlushFailure() error }); ok && d.FlushFailure() != nil {
+			failures[id.(cairn.ReplicaID)] = d.FlushFailure()
+		}
+	}
+	return failures
 }
 
 type trackedDevice struct {

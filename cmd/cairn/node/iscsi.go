@@ -33,7 +33,7 @@ const (
 	ISCSITgt = "tgt"
 )
 
-// ModuleNBD is the kernel module that only synchronous volumes over iSCSI need.
+// ModuleNBD is the kernel module that only synchronous or limited volumes over iSCSI need.
 const ModuleNBD = "nbd"
 
 // clearTimeout limits the removal of kernel targets that an earlier process left behind.
@@ -224,7 +224,7 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	if err != nil {
 		return nil, errors.Join(err, exporter.Close())
 	}
-	return &protocolServer{protocol: cairn.ProtocolISCSI, gate: gate, exporter: struct {
+	return &protocolServer{protocol: cairn.ProtocolISCSI, gate: gate, hasLocalDisks: localdisk.CheckSupported(ctx) == nil, exporter: struct {
 		*fence.FencedExporter
 		drivers.Quiescer
 		drivers.PrimaryServer

@@ -33,6 +33,8 @@ type protocolServer struct {
 	paths   func() []cairn.RuleID // the attachments that are connected to that server
 	start   func(context.Context) // lets Ganesha or Samba start; nil for other servers
 	stop    func()                // ends the server's goroutines; set by runProtocol
+	// hasLocalDisks is set if the server is a target that can get devices from package localdisk.
+	hasLocalDisks bool
 }
 
 // protocolSet is what the node serves at one time. It is replaced and never modified.
@@ -77,6 +79,14 @@ func (s *protocolSet) addAddressCapabilities(pool *cairn.Pool) {
 			pool.Capabilities = append(pool.Capabilities, capability)
 			slices.Sort(pool.Capabilities)
 		}
+	}
+}
+
+// addLocalDiskCapability marks a pool whose volumes can have a rate limit over iSCSI.
+func (s *protocolSet) addLocalDiskCapability(pool *cairn.Pool) {
+	if slices.ContainsFunc(pool.Protocols, func(p cairn.Protocol) bool { return s.servers[p] != nil && s.servers[p].hasLocalDisks }) {
+		pool.Capabilities = append(pool.Capabilities, cairn.CapLocalDisk)
+		slices.Sort(pool.Capabilities)
 	}
 }
 
@@ -177,6 +187,9 @@ func (n *Node) runProtocol(ctx context.Context, group *errgroup.Group, server *p
 	if server.table != nil {
 		own.Go(func() error { return server.serve(ctx) })
 		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, server.table.FlushFailures) })
+	}
+	if server.hasLocalDisks {
+		run(func(ctx context.Context) { n.loops.WatchFlushes(ctx, n.localDevices.flushFailures) })
 	}
 	if server.portal != "" {
 		run(n.republishMissingPortal)

@@ -1,4 +1,4 @@
-// Package localdisk presents the primary of a synchronous volume as a block device of this machine.
+// Package localdisk presents a synchronous or rate-limited volume as a block device of this machine.
 // The device's requests reach this process as NBD over a socket pair. A request that cannot be
 // served waits. It fails only when its owner says that no client can see the error.
 //
@@ -28,8 +28,10 @@ import (
 )
 
 const (
-	// transmissionFlags announces flush, FUA, trim and write zeroes.
-	transmissionFlags = 1<<0 | 1<<2 | 1<<3 | 1<<5 | 1<<6
+	// transmissionFlags announces flush, FUA and trim.
+	transmissionFlags = 1<<0 | 1<<2 | 1<<3 | 1<<5
+	// flagWriteZeroes makes the targets promise that a trim leaves zeros, as only that of a primary does.
+	flagWriteZeroes = 1 << 6
 	// orphanWait is how long requests wait after this process has died. A longer time would overflow
 	// in a 32-bit kernel.
 	orphanWait = 20 * 24 * time.Hour
@@ -61,12 +63,21 @@ func (d Devices) RemoveLeftovers(ctx context.Context) error {
 	return errors.Join(err, driver.Close())
 }
 
-// Connect creates a device for spec.Primary. It returns cairn.ErrNotSupported if the kernel has no
+// CheckSupported returns why this machine cannot have such devices, or nil.
+func CheckSupported(ctx context.Context) error {
+	driver, err := disk.OpenDriver(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(driver.Close(), iscsi.CheckCanResetConnections())
+}
+
+// Connect creates a device for the volume. It returns cairn.ErrNotSupported if the kernel has no
 // NBD driver, and cairn.ErrDenied if this process may not use it.
 func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.LimitedDevice, error) {
 	driver, err := disk.OpenDriver(ctx)
 	if errors.Is(err, cairn.ErrNotSupported) {
-		return nil, fmt.Errorf("a synchronous volume needs the kernel module nbd to be served over iSCSI; load it on this node: %w", cairn.ErrNotSupported)
+		return nil, fmt.Errorf("a synchronous or limited volume needs the kernel module nbd to be served over iSCSI; load it on this node: %w", cairn.ErrNotSupported)
 	} else if err != nil {
 		return nil, err
 	}
@@ -75,8 +86,14 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.Li
 		return nil, errors.Join(err, driver.Close())
 	}
 	dev := &device{server: d.newServer(spec, layers), layers: layers, driver: driver, label: d.labelPrefix() + string(spec.ID.Replica), size: spec.Size}
-	if err = dev.connect(uint32(cmp.Or(spec.SectorSize, 512))); errors.Is(err, cairn.ErrDenied) {
-		err = fmt.Errorf("a synchronous volume needs an NBD device to be served over iSCSI; run this node's server with CAP_SYS_ADMIN: %w", cairn.ErrDenied)
+	flags := uint16(transmissionFlags)
+	if spec.Primary != nil {
+		flags |= flagWriteZeroes
+	} else if err := dropStalePages(ctx, layers); err != nil {
+		return nil, errors.Join(err, dev.Close())
+	}
+	if err = dev.connect(uint32(cmp.Or(spec.SectorSize, cairn.DefaultSectorSize)), flags); errors.Is(err, cairn.ErrDenied) {
+		err = fmt.Errorf("a synchronous or limited volume needs an NBD device to be served over iSCSI; run this node's server with CAP_SYS_ADMIN: %w", cairn.ErrDenied)
 	}
 	if err != nil {
 		return nil, errors.Join(err, dev.Close())
@@ -84,8 +101,16 @@ func (d Devices) Connect(ctx context.Context, spec drivers.ExportSpec) (iscsi.Li
 	return dev, nil
 }
 
+// dropStalePages evicts what was cached before a target wrote to the disk directly.
+func dropStalePages(ctx context.Context, layers *volume.Volume) error {
+	_ = layers.Device.Flush(ctx) // The hosts' flushes report a failure, which DropCache would swallow.
+	return layers.DropCache()
+}
+
+// newServer leaves the fencing of a volume without a primary to its target, as if it had no limit. So
+// its requests wait only for the limit and the disk, and never have to be failed.
 func (d Devices) newServer(spec drivers.ExportSpec, layers *volume.Volume) *server {
-	mayServe := func() bool { return d.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
+	mayServe := func() bool { return spec.Primary == nil || d.Guard.Check(spec.ID.Replica, spec.Epoch) == nil }
 	return newServer(layers.Device, mayServe, d.Logger.With("volume", spec.Share))
 }
 
@@ -105,7 +130,7 @@ type device struct {
 // activate a host's volume groups or RAID arrays. The kernel looks for partitions on the first open,
 // and udev does not read a locked device: it retries the event for three minutes, and drops it. The
 // device reads as zeros until it is open and locked.
-func (d *device) connect(sectorSize uint32) error {
+func (d *device) connect(sectorSize uint32, flags uint16) error {
 	ours, theirs, err := disk.SocketPair()
 	if err != nil {
 		return err
@@ -113,7 +138,7 @@ func (d *device) connect(sectorSize uint32) error {
 	defer theirs.Close()
 	d.kernel = ours
 	go d.serve(ours)
-	d.path, err = d.driver.ConnectDevice(disk.DeviceConfig{Label: d.label, Size: d.size, SectorSize: sectorSize, Flags: transmissionFlags, Wait: orphanWait}, theirs)
+	d.path, err = d.driver.ConnectDevice(disk.DeviceConfig{Label: d.label, Size: d.size, SectorSize: sectorSize, Flags: flags, Wait: orphanWait}, theirs)
 	if err != nil {
 		return err
 	}
@@ -128,6 +153,9 @@ func (d *device) connect(sectorSize uint32) error {
 }
 
 func (d *device) Path() string { return d.path }
+
+// FlushFailure returns why all flushes fail, or nil.
+func (d *device) FlushFailure() error { return d.layers.FlushFailure() }
 
 func (d *device) CanZero() bool {
 	limit, err := os.ReadFile(d.queuePath("write_zeroes_max_bytes"))

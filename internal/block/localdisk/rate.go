@@ -1,12 +1,15 @@
 package localdisk
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers/nbd/client"
 )
 
 // queueSettings makes each request of a host arrive as one while operations are limited. The kernel
@@ -17,6 +20,27 @@ type queueSettings struct {
 	replaced map[string]string // nil unless the settings are changed
 }
 
+// zeroRuns recognizes the WRITE SAME of tgtd, which writes one sector at a time. If each counted as an
+// operation, the command would outlast the host's timeout.
+type zeroRuns struct {
+	ends [32]uint64 // where the recent runs continue; tgtd has 16 threads
+	next int
+}
+
+// continues reports whether a request adds one sector of zeros to a run, within the same MiB.
+func (z *zeroRuns) continues(q client.Request, data []byte) bool {
+	if q.Command != client.Write || len(data) > LoopBlockSize || bytes.Count(data, []byte{0}) != len(data) {
+		return false
+	}
+	i := slices.Index(z.ends[:], q.Offset)
+	isKnown := i >= 0 && q.Offset != 0 // Unused entries are 0.
+	if !isKnown {
+		i, z.next = z.next, (z.next+1)%len(z.ends)
+	}
+	z.ends[i] = q.Offset + uint64(len(data))
+	return isKnown && q.Offset%(1<<20) != 0
+}
+
 // SetRate limits the device's requests. It does not block.
 func (d *device) SetRate(rate cairn.Rate) {
 	d.executor.Limiter.SetRate(rate)
@@ -24,6 +48,8 @@ func (d *device) SetRate(rate cairn.Rate) {
 		go d.updateQueue() // The kernel may wait for the requests, and those for a primary.
 	}
 }
+
+func (d *device) Lift() (end func()) { return d.executor.Limiter.Lift() }
 
 func (d *device) updateQueue() {
 	q := &d.queue

@@ -13,24 +13,100 @@ import (
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 	"github.com/cairn-storage/cairn/drivers/iscsi/iscsitest"
+	"github.com/cairn-storage/cairn/drivers/lio"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
+
+func newLimitedNode(t *testing.T, target string) *labNode {
+	n := &labNode{T: t}
+	disktest.Run(t, "modprobe", "-a", "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
+	n.spec = drivers.ExportSpec{
+		ID: drivers.ExportID{Replica: "r1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 1, Size: 4 << 20, Rate: cairn.Rate{Operations: 1000},
+		Root: filepath.Join(t.TempDir(), "disk"), Rules: []cairn.AccessRule{drivertest.VolumeRule("web1", cairn.AccessRW)},
+	}
+	var err error
+	n.file, err = os.Create(n.spec.Root)
+	n.must(err)
+	n.must(n.file.Truncate(n.spec.Size))
+	n.start(target)
+	t.Cleanup(func() { n.must(n.exporter.Close()) })
+	return n
+}
+
+// TestLabConformance runs the suite of all block protocols with limited volumes.
+func TestLabConformance(t *testing.T) {
+	for _, target := range []string{"tgt", "lio"} { // The targets of lio outlive it, and keep the port.
+		t.Run(target, func(t *testing.T) {
+			drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{
+				Login: iscsitest.Login, Patience: 5 * time.Minute, Protocol: cairn.ProtocolISCSI, Rate: cairn.Rate{Operations: 1000},
+				New: func(t *testing.T, guard drivers.Guard) drivers.Exporter {
+					disktest.Run(t, "modprobe", "-a", "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
+					n := &labNode{T: t, guard: guard}
+					n.start(target)
+					t.Cleanup(func() { n.must(n.exporter.Close()) })
+					return n.exporter
+				},
+			})
+		})
+	}
+}
+
+// TestLabLimitChangesNoData adds and removes a limit on a block device, whose page cache only one of
+// the two ways uses.
+func TestLabLimitChangesNoData(t *testing.T) {
+	for _, target := range []string{"lio", "tgt"} {
+		t.Run(target, func(t *testing.T) {
+			n := newLimitedNode(t, target)
+			n.spec.Root = disktest.Run(t, "losetup", "--find", "--show", "--sector-size", "4096", n.spec.Root)
+			reader, err := os.Open(n.spec.Root) // The last close would drop the cache.
+			n.must(err)
+			defer reader.Close()
+			var first iscsitest.Capacity
+			for i, rate := range []cairn.Rate{{}, {Operations: 1000}, {}, {Operations: 1000}} {
+				_, err := reader.ReadAt(make([]byte, 4096), 0)
+				n.must(err)
+				n.spec.Rate = rate
+				n.export()
+				session, err := iscsitest.Connect(t, n.at, n.spec.Rules[0])
+				n.must(err)
+				got, err := session.Capacity()
+				if n.must(err); i == 0 {
+					first = got
+				} else if got.SectorSize != first.SectorSize {
+					t.Fatalf("limit %+v: sectors of %d, want %d", rate, got.SectorSize, first.SectorSize)
+				}
+				host, err := iscsitest.Login(t, n.at, n.spec.Rules[0], drivertest.VolumeSecret(n.spec.Rules[0].ID))
+				n.must(err)
+				_, err = host.Read(t.Context(), 0, byte(i))
+				n.must(err)
+				n.must(host.Write(t.Context(), 0, byte(i+1)))
+			}
+		})
+	}
+}
+
+// TestLabLimitAfterRestartWithReservation gives a limit to a disk that a retained target has open.
+func TestLabLimitAfterRestartWithReservation(t *testing.T) {
+	n := newLimitedNode(t, "lio")
+	_, err := lio.CreateReservationDir()
+	n.must(err)
+	n.spec.Root, n.spec.Rate = disktest.Run(t, "losetup", "--find", "--show", n.spec.Root), cairn.Rate{}
+	n.export()
+	session := n.write(n.spec.Rules[0])
+	n.must(session.PersistentReserveOut(iscsitest.RegisterIgnoreKey, iscsitest.RegistrantsOnly, 0, 7))
+	n.must(session.PersistentReserveOut(iscsitest.Reserve, iscsitest.RegistrantsOnly, 7, 0))
+	n.start("lio")
+	n.spec.Rate.Operations = 1000
+	n.export()
+	n.write(n.spec.Rules[0])
+}
 
 // TestLabRateLimit has a limit at which a second write waits for minutes, so it needs no clock.
 func TestLabRateLimit(t *testing.T) {
 	for _, target := range []string{"lio", "tgt"} {
 		t.Run(target, func(t *testing.T) {
-			n, rule := &labNode{T: t}, drivertest.VolumeRule("web1", cairn.AccessRW)
-			disktest.Run(t, "modprobe", "-a", "target_core_mod", "target_core_file", "target_core_iblock", "iscsi_target_mod")
-			n.spec = drivers.ExportSpec{
-				ID: drivers.ExportID{Replica: "r1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 1, Size: 4 << 20,
-				Root: filepath.Join(t.TempDir(), "disk"), Rules: []cairn.AccessRule{rule},
-			}
-			var err error
-			n.file, err = os.Create(n.spec.Root)
-			n.must(err)
-			n.must(n.file.Truncate(n.spec.Size))
-			n.start(target)
+			n := newLimitedNode(t, target)
+			rule := n.spec.Rules[0]
 			n.exportWithNewPrimary()
 			setRate := func(rate cairn.Rate) { n.spec.Rate = rate; n.export() }
 			session, poll := n.write(rule), time.Tick(10*time.Millisecond)
@@ -67,9 +143,9 @@ func TestLabRateLimit(t *testing.T) {
 			t.Log("the limit does not delay a snapshot")
 			isWritten = startThrottledWrite()
 			resume, err := n.exporter.Quiesce(t.Context(), n.spec.ID)
-			if n.must(err); <-isWritten {
-				t.Error("the host got a response to a write that the primary did not execute")
-			}
+			n.must(err)
+			<-isWritten // The response races with the end of the session.
+			n.expectCalls("write 512 at 0; flush")
 			resume()
 
 			setRate(cairn.Rate{Operations: 1000})

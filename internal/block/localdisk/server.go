@@ -23,7 +23,7 @@ import (
 // retryInterval is how often a waiting request checks whether the node has its lease again.
 const retryInterval = 100 * time.Millisecond
 
-// server passes the kernel's NBD requests to a primary. Unlike package nbd, it cannot disconnect
+// server passes the kernel's NBD requests to a volume. Unlike package nbd, it cannot disconnect
 // its client to make it retry, so it holds the requests that it must not answer.
 type server struct {
 	executor hostio.Executor
@@ -66,6 +66,7 @@ func (s *server) resume() {
 // serve starts the kernel's requests until it disconnects. The device's queue limits their number.
 func (s *server) serve(kernel net.Conn) {
 	in := bufio.NewReaderSize(kernel, 16<<10)
+	var zeros zeroRuns
 	for {
 		var header [client.RequestSize]byte
 		if _, err := io.ReadFull(in, header[:]); err != nil {
@@ -83,6 +84,9 @@ func (s *server) serve(kernel net.Conn) {
 			if _, err := io.ReadFull(in, data); err != nil {
 				return
 			}
+		}
+		if !s.hasFreeTrims && s.executor.Limiter.IsLimiting() && zeros.continues(q, data) {
+			q.Flags |= hostio.FlagAdmitted
 		}
 		s.mu.Lock()
 		ctx := s.ctx
@@ -130,7 +134,7 @@ func (s *server) executeWhenPossible(ctx context.Context, q client.Request, data
 			return nil
 		}
 		if ctx.Err() == nil && !errors.Is(err, cairn.ErrStale) {
-			s.logger.Error("I/O error on a synchronous volume was returned to a host", "command", q.Command, "offset", q.Offset, "error", err)
+			s.logger.Error("I/O error on a volume was returned to a host", "command", q.Command, "offset", q.Offset, "error", err)
 			return err
 		}
 		if s.isDraining.Load() {

@@ -1,6 +1,7 @@
 package localdisk
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"log/slog"
@@ -157,4 +158,32 @@ func TestRateLimitDelaysRequestsUntilInterrupted(t *testing.T) {
 			t.Errorf("took %v, want the cost of two requests", took)
 		}
 	})
+}
+
+func TestRunsOfZerosCountForEachMiB(t *testing.T) {
+	for name, test := range map[string]struct {
+		fill         byte
+		runs, stride uint64
+		wantCharged  int
+	}{
+		"one WRITE SAME":  {0, 1, 512, 2},
+		"several at once": {0, 16, 512, 32},
+		"scattered zeros": {0, 1, 1024, 4096},
+		"data":            {1, 1, 512, 4096},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var zeros zeroRuns
+			data, charged := bytes.Repeat([]byte{test.fill}, 512), 0
+			for sector := range uint64(4096) {
+				for run := range test.runs {
+					if !zeros.continues(client.Request{Command: client.Write, Offset: run<<30 + sector*test.stride}, data) {
+						charged++
+					}
+				}
+			}
+			if charged != test.wantCharged {
+				t.Errorf("%d writes are charged, want %d", charged, test.wantCharged)
+			}
+		})
+	}
 }

@@ -3,6 +3,7 @@
 package localdisk
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"net/netip"
@@ -34,6 +35,7 @@ type labNode struct {
 	at       cairn.ExportLocation
 	server   iscsi.Server
 	store    iscsi.RegistrationStore
+	guard    drivers.Guard // nil permits everything
 }
 
 func (n *labNode) must(err error) {
@@ -47,7 +49,7 @@ func (n *labNode) must(err error) {
 func (n *labNode) start(target string) {
 	n.Helper()
 	logger := slog.New(slog.NewTextHandler(n.Output(), nil))
-	devices, listen := Devices{Node: "n1", Guard: &testGuard{}, Logger: logger}, []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:3260")}
+	devices, listen := Devices{Node: "n1", Guard: cmp.Or[drivers.Guard](n.guard, &testGuard{}), Logger: logger}, []netip.AddrPort{netip.MustParseAddrPort("127.0.0.1:3260")}
 	config := iscsi.Config{Portals: listen, Secrets: drivertest.VolumeSecret, Guard: devices.Guard, Logger: logger}
 	config.ConnectDevice = func(ctx context.Context, spec drivers.ExportSpec) (iscsi.Device, error) {
 		connected, err := devices.Connect(ctx, spec)

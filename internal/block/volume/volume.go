@@ -111,9 +111,9 @@ func (v *Volume) SyncSize() error {
 }
 
 // TargetPath returns the path that a target outside this process may serve. It returns "" for a
-// volume with layers, which needs a device from package localdisk.
+// volume with layers or a rate limit, which needs a device from package localdisk.
 func TargetPath(spec drivers.ExportSpec) string {
-	if spec.Primary != nil {
+	if spec.Primary != nil || spec.Rate != (cairn.Rate{}) {
 		return ""
 	}
 	return spec.Root

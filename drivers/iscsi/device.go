@@ -1,6 +1,7 @@
 package iscsi
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,8 +14,8 @@ import (
 	blockvolume "github.com/cairn-storage/cairn/internal/block/volume"
 )
 
-// Device is a local block device that passes its requests to the primary of a synchronous volume.
-// They wait while the primary cannot serve them.
+// Device is a local block device that passes its requests through this process, for a volume that is
+// synchronous or has a rate limit. They wait while a primary cannot serve them.
 type Device interface {
 	Path() string
 	// CanZero reports whether the kernel can zero a range of the device without sending zeros.
@@ -33,10 +34,12 @@ type LimitedDevice interface {
 	Device
 	// SetRate changes the limit, also for the requests that wait. It does not block.
 	SetRate(cairn.Rate)
+	// Lift suspends the limit until end is called.
+	Lift() (end func())
 }
 
-// Disconnector is the interface that a Server needs to serve synchronous volumes. Such a server must
-// not cache the data of a target with TargetConfig.IsMirrored.
+// Disconnector is the interface that a Server needs to serve a Device. Such a server must not
+// cache the data of a target with TargetConfig.IsMirrored.
 type Disconnector interface {
 	Pauser
 	// Disconnect rejects logins until the next Open, and ensures that no further response reaches
@@ -48,7 +51,7 @@ type Disconnector interface {
 const (
 	// drainTimeout is how long a Device's requests may delay the end of its sessions.
 	drainTimeout = time.Second
-	// closeTimeout limits the removal of the synchronous volumes' targets in Exporter.Close.
+	// closeTimeout limits the removal of the targets with a Device in Exporter.Close.
 	closeTimeout = 10 * time.Second
 )
 
@@ -58,25 +61,30 @@ func (e *Exporter) ServesPrimary() bool {
 	return canDisconnect && e.config.ConnectDevice != nil
 }
 
-// source identifies what an export's targets write to. A Device serves one source.
-type source struct {
-	primary drivers.Primary
-	root    string
-	epoch   uint64
+func needsDevice(spec drivers.ExportSpec) bool {
+	return spec.Primary != nil || spec.Rate != cairn.Rate{}
 }
 
-// switchSource removes the targets if spec has another primary than they use, or is the first with
+// source identifies what an export's targets write to. A Device serves one source.
+type source struct {
+	primary               drivers.Primary
+	root                  string
+	epoch                 uint64
+	hasDevice, isReadOnly bool
+}
+
+// switchSource removes the targets if spec needs another Device than they use, or is the first with
 // or without one.
 func (x *export) switchSource(ctx context.Context, server Server, spec drivers.ExportSpec) error {
-	old, next := x.source, source{spec.Primary, spec.Root, spec.Epoch}
-	if old != next && (old.primary != nil || next.primary != nil) {
+	old, next := x.source, source{spec.Primary, spec.Root, spec.Epoch, needsDevice(spec), isReadOnly(spec)}
+	if old != next && (old.hasDevice || next.hasDevice) {
 		if err := x.removeTargets(ctx, server, matchAll); err != nil {
 			return err
 		}
 	}
 	// Only one of the two ways to the disk may use the page cache, and a host's next flush must
 	// cover what it wrote through the other.
-	if old.root == next.root && (old.primary == nil) != (next.primary == nil) {
+	if old.root == next.root && (old.hasDevice != next.hasDevice || (old.primary == nil) != (next.primary == nil)) {
 		if err := blockvolume.Sync(next.root); err != nil {
 			return err
 		}
@@ -90,8 +98,13 @@ func (e *Exporter) routeThroughDevice(ctx context.Context, x *export, spec drive
 	if len(targets) == 0 {
 		return nil
 	}
+	spec.Size = targets[0].Size
 	if x.device == nil {
-		if err := checkCanResetConnections(); err != nil {
+		if err := CheckCanResetConnections(); err != nil {
+			return err
+		}
+		// A target that the server has retained from an earlier process may have the disk open.
+		if err := e.config.Server.Shut(ctx, targetName(spec, false)); err != nil {
 			return err
 		}
 		device, err := e.config.ConnectDevice(ctx, spec)
@@ -106,9 +119,19 @@ func (e *Exporter) routeThroughDevice(ctx context.Context, x *export, spec drive
 		return fmt.Errorf("its device cannot limit operations or bytes per second: %w", cairn.ErrNotSupported)
 	}
 	for i := range targets {
-		targets[i].Root, targets[i].IsMirrored, targets[i].CanZero = x.device.Path(), true, x.device.CanZero()
+		cfg := &targets[i]
+		cfg.Root, cfg.IsMirrored, cfg.CanZero = x.device.Path(), true, x.device.CanZero()
+		cfg.DeviceSectorSize = cmp.Or(cfg.DeviceSectorSize, cairn.DefaultSectorSize)
 	}
 	return x.device.Grow(spec.Size)
+}
+
+// liftLimit is for a call of the server that may wait for the hosts' requests.
+func (x *export) liftLimit() (end func()) {
+	if limiter, ok := x.device.(LimitedDevice); ok {
+		return limiter.Lift()
+	}
+	return func() {}
 }
 
 func (x *export) closeUnusedDevice() error {
@@ -125,7 +148,8 @@ func (x *export) closeUnusedDevice() error {
 // The hosts repeat them in their next sessions.
 func (x *export) stopTarget(ctx context.Context, server Server, stop func(context.Context, string) error, name string) error {
 	disconnector, canDisconnect := server.(Disconnector)
-	if x.device == nil || !canDisconnect {
+	defer x.liftLimit()()
+	if x.source.primary == nil || x.device == nil || !canDisconnect {
 		return stop(ctx, name)
 	}
 	stopped := make(chan error, 1)
@@ -154,23 +178,23 @@ func (x *export) stopTarget(ctx context.Context, server Server, stop func(contex
 	}
 }
 
-// unexportMirrored removes the exports that cannot work without this process.
-func (e *Exporter) unexportMirrored() error {
+// unexportDevices removes the exports that cannot work without this process.
+func (e *Exporter) unexportDevices() error {
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	specs, err := e.Exports(ctx)
 	var group errgroup.Group
 	for _, spec := range specs {
-		if spec.Primary != nil {
+		if needsDevice(spec) {
 			group.Go(func() error { return e.Unexport(ctx, spec.ID) })
 		}
 	}
 	return errors.Join(err, group.Wait())
 }
 
-func (e *Exporter) checkPrimary(spec drivers.ExportSpec) error {
-	if spec.Primary != nil && !e.ServesPrimary() {
-		return fmt.Errorf("this target cannot serve synchronous volumes: %w", cairn.ErrNotSupported)
+func (e *Exporter) checkCanHaveDevice(spec drivers.ExportSpec) error {
+	if needsDevice(spec) && !e.ServesPrimary() {
+		return fmt.Errorf("this target cannot serve volumes that are synchronous or have a rate limit: %w", cairn.ErrNotSupported)
 	}
 	return nil
 }
