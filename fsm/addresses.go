@@ -66,6 +66,9 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 	case c.Address == "" && !old.IsValid():
 		return string(share.ID), nil
 	case c.Address == "":
+		if err := tx.checkLimitHasOwnServer(share, tx.Type(share.Type), false, false); err != nil {
+			return "", err
+		}
 		removeRow(tx, tx.addresses, string(share.ID))
 		tx.emitEvent("share.address/removed", share.Project, share.Ref(), share.Name, old)
 	case old.IsValid() && old.String() == c.Address:

@@ -281,8 +281,9 @@ func (tx *Tx) assignAddressToNewShare(s *cairn.Share) error {
 		return tx.assignAddress(s)
 	case t.HasWritableReplicas && s.Network == "":
 		return noAddressForWritableError(s, t)
+	default:
+		return tx.checkLimitHasOwnServer(s, t, false, false)
 	}
-	return nil
 }
 
 // assignAddressIfPossible is for requests that give access to existing data. A lack of addresses

@@ -46,6 +46,7 @@ var fitRules = []struct {
 	{"protocol", true, 0, (*Fit).protocolMismatch},
 	{"protocol", true, 0, (*Fit).fenceMismatch},
 	{"protocol", true, writersVersion, (*Fit).liveSnapshotMismatch},
+	{"protocol", true, localDiskLimitsVersion, (*Fit).rateLimitMismatch},
 	{"network", true, 0, (*Fit).networkMismatch},
 	{"capability", true, 0, (*Fit).capabilityMismatch},
 	{"node", false, 0, func(_ *Fit, n *cairn.Node, _ *cairn.Pool) string {

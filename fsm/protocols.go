@@ -27,6 +27,9 @@ func CheckProtocolServesType(s *cairn.Share, t *cairn.ShareType) error {
 		return wrapf(cairn.ErrNotSupported, "%s: type %s fails over automatically, but no packet filter can fence the hosts of %s, and they cannot follow to another node; %s", s.Ref(), t.Name, traits.Title, advice)
 	case t.Replication == cairn.ReplicationSync:
 		return wrapf(cairn.ErrNotSupported, "%s: type %s is synchronous, but the hosts of %s would get I/O errors when its primary stops; %s", s.Ref(), t.Name, traits.Title, advice)
+	case hasServerRateLimit(t):
+		return wrapf(cairn.ErrNotSupported, "%s: type %s limits operations or bytes per second, but the hosts of %s would get I/O errors when the server stops; use a type with consumer=front-end, or another protocol",
+			s.Ref(), t.Name, traits.Title)
 	}
 	return nil
 }

@@ -77,6 +77,11 @@ func (tx *Tx) checkRule(to ruleTarget, r *cairn.AccessRule) error {
 	if err := cmp.Or(checkID(cairn.KindRule, r.ID), tx.checkOfficeRule(to, r)); err != nil {
 		return err
 	}
+	if to.snapshot != nil {
+		if err := tx.checkLimitHasOwnServer(to.share, tx.Type(to.share.Type), true, true); err != nil {
+			return err
+		}
+	}
 	switch {
 	case r.Level != cairn.AccessRW && r.Level != cairn.AccessRO:
 		return wrapf(cairn.ErrInvalid, "%s: level %q: want rw or ro", to.ref(), r.Level)

@@ -137,6 +137,9 @@ func (c *UpdateShare) setDurability(tx *Tx, row *cairn.Share) error {
 		return wrapf(cairn.ErrNotSupported, "%s: only an SMB share with a synchronous type, such as %s, has a choice of durability", row.Ref(), cairn.MirroredShareType)
 	}
 	row.DefersSyncs = c.Durability == cairn.DurableOnFlush
+	if err := tx.checkRateLimit(row, tx.Type(row.Type)); err != nil {
+		return err
+	}
 	tx.emitEvent("share.durability", row.Project, row.Ref(), row.Name, c.Durability)
 	return nil
 }

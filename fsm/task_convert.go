@@ -121,7 +121,8 @@ func (v *View) AddressAfterConversion(s *cairn.Share, t *cairn.ShareType) netip.
 
 // CheckCanConvert returns why the share's files cannot be copied into a volume of the type now.
 func (v *View) CheckCanConvert(s *cairn.Share, t *cairn.ShareType) error {
-	if err := cmp.Or(v.CheckLocks(s.ID, cairn.TaskConvert), CheckVolumeShare(s, t), v.checkOnlyLiveData(s)); err != nil {
+	if err := cmp.Or(v.CheckLocks(s.ID, cairn.TaskConvert), CheckVolumeShare(s, t), v.checkOnlyLiveData(s),
+		v.checkLimitHasOwnServer(s, t, v.ServiceAddress(s.ID).IsValid(), false)); err != nil {
 		return err
 	}
 	if !s.Fault.Healthy() {

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -289,11 +290,12 @@ func (c *CreateShare) checkType(tx *Tx, fenced bool) error {
 		// if all Cairn processes are stopped. See CreateFencedShare.
 		return wrapf(cairn.ErrNotSupported, "%s %s: type %s has automatic failover, which is not safe for nfs shares; use a type with failover = manual", s.Ref().Kind, s.Name, t.Name)
 	case s.IsVolume() && tx.hasUnenforceableRateLimit(s.Protocol, t):
-		return wrapf(cairn.ErrNotSupported, "%s %s: type %s limits operations or bytes per second, which %s %s", s.Ref().Kind, s.Name, t.Name, s.Protocol, tx.unenforceableRateLimitAdvice(s.Protocol))
+		return wrapf(cairn.ErrNotSupported, "%s %s: type %s limits operations or bytes per second, which %s cannot enforce; use nbd, or a type with consumer=front-end, which leaves it to the hosts",
+			s.Ref().Kind, s.Name, t.Name, s.Protocol)
 	case s.Source != "" && !t.Clone:
 		return wrapf(cairn.ErrNotSupported, "%s %s: type %s does not offer %[1]ss from snapshots", s.Ref().Kind, s.Name, t.Name)
 	}
-	if err := CheckProtocolServesType(s, t); err != nil || s.Source == "" {
+	if err := cmp.Or(CheckProtocolServesType(s, t), tx.checkRateLimit(s, t), tx.checkLimitHasOwnServer(s, t, fenced, false)); err != nil || s.Source == "" {
 		return err
 	}
 	if s.CopyOf != "" {

@@ -281,7 +281,8 @@ func (tx *Tx) checkTypeFeatures(s *cairn.Share, t *cairn.ShareType) error {
 	for range tx.RulesOf(s.ID, "") {
 		attached++
 	}
-	if err := cmp.Or(CheckSameLayout(s, tx.EffectiveType(s, t)), CheckProtocolServesType(s, t)); err != nil {
+	if err := cmp.Or(CheckSameLayout(s, tx.EffectiveType(s, t)), CheckProtocolServesType(s, t),
+		tx.checkRateLimit(s, t), tx.checkLimitHasOwnServer(s, t, tx.ServiceAddress(s.ID).IsValid(), mounted)); err != nil {
 		return err
 	}
 	lacks := ""

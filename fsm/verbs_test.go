@@ -249,7 +249,7 @@ var verbs = map[string]func(*story, *args) Command{
 		if text := a.takeValue("read-only", ""); text != "" {
 			c.ReadOnly = new(text == "yes")
 		}
-		c.AcceptData = a.hasFlag("accept-data")
+		c.AcceptData, c.Durability = a.hasFlag("accept-data"), cairn.Durability(a.takeValue("durability", ""))
 		if text := a.takeValue("protected", ""); text != "" {
 			is := text == "yes"
 			c.Protected = &is

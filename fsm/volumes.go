@@ -142,6 +142,11 @@ func (tx *Tx) checkHostMayAttach(to ruleTarget, old, rule *cairn.AccessRule) err
 			return wrapf(cairn.ErrInUse, "%s: is attached to host %s; its type allows one", to.ref(), other.Who)
 		}
 	}
+	if tx.hasVersion(localDiskLimitsVersion) {
+		if err := tx.checkRateServesHosts(to.share, tx.Type(to.share.Type), rule.Who); err != nil {
+			return err
+		}
+	}
 	return tx.checkInitiatorConflicts(to, rule)
 }
 

@@ -58,7 +58,7 @@ func wantedExports(w *Want, h *observation) wantedExportList {
 				Rate:        w.Rate,
 				Primary:     w.primary,
 				IsNew:       isNew(w.Share, row),
-				DefersSyncs: w.Share.DefersSyncs && w.Rate == cairn.Rate{}, // A limited sync could not keep its period.
+				DefersSyncs: w.Share.DefersSyncs,
 				MultiAttach: w.Share.IsVolume() && !w.Share.Protocol.Traits().Gated && (&cairn.ShareType{Specs: w.Specs}).MultiAttach(),
 			},
 		})

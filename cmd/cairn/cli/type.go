@@ -62,8 +62,8 @@ Types for volumes (--format block) also take:
   reattach=auto                    attachments stay after a failover
   rebalance=manual                 with sync: roles do not return after an outage; attached: they do with any NBD client
   sector_size=4096                 logical sector size of new volumes (default 512); it never changes
-  total_iops_sec, total_bytes_sec  limits for all hosts together; over iSCSI, and in types for shares, they need sync
-  consumer=front-end               passes these limits to each host, also over iSCSI; the host must enforce them`,
+  total_iops_sec, total_bytes_sec  limits for all hosts together; in types for shares, they need sync
+  consumer=front-end               passes these limits to each host, over any protocol; the host must enforce them`,
 		example: `
 cairn type create plain --spec snapshot_support=true --spec revert_to_snapshot_support=true
 cairn type create slow --format block --spec total_iops_sec=500 --spec total_bytes_sec=50MiB`,

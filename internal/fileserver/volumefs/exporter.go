@@ -104,6 +104,10 @@ func (x exporter) Export(ctx context.Context, spec drivers.ExportSpec) ([]cairn.
 	if spec.Primary == nil {
 		return x.Exporter.Export(ctx, spec)
 	}
+	if x.protocol == cairn.ProtocolNFS && spec.Rate != (cairn.Rate{}) && x.modeFor(spec) != writeBack {
+		// The state machine prevents this, except for a share that is restored without its address.
+		return nil, fmt.Errorf("its rate limit would stall the other shares of a common NFS server; give it a service address, or a type without limits: %w", cairn.ErrPrecondition)
+	}
 	e, err := x.mounter.lockExport(ctx, spec.ID)
 	if err != nil {
 		return nil, err

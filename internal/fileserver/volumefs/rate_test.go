@@ -1,6 +1,8 @@
 package volumefs_test
 
 import (
+	"errors"
+	"net/netip"
 	"os"
 	"testing"
 	"time"
@@ -56,5 +58,13 @@ func TestNativeRateLimit(t *testing.T) {
 	f.must(file.Close())
 	if f.must(f.Unexport(t.Context(), spec.ID)); !d.isDurable("cached until the unmount") {
 		t.Error("the unmount has given up a cached write")
+	}
+}
+
+func TestNativeLimitNeedsOwnNFSServer(t *testing.T) {
+	f, spec := newFixture(t), newSpec(newDisk(nil))
+	spec.Rate, spec.Address = cairn.Rate{Operations: 100}, netip.Prefix{}
+	if _, err := f.Export(t.Context(), spec); !errors.Is(err, cairn.ErrPrecondition) {
+		t.Errorf("Export() = %v, want cairn.ErrPrecondition", err)
 	}
 }
