@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -23,14 +24,15 @@ const nvmeSizeMiB = 64
 
 // benchNVMe compares the NVMe target with the NBD server, and measures the pauses of its hosts.
 func (r *report) benchNVMe(b *testing.B) {
-	s := startConfiguredServers(b, 3, local.Config{Executable: cairnBinary(b), ServesNVMe: true}, dirPools)
+	s := startConfiguredServers(b, 3, local.Config{Executable: cairnBinary(b), ServesNVMe: true, OverSubscriptionPercent: 10_000}, dirPools)
 	b.Run("cost", func(b *testing.B) { r.benchNVMeCost(&processCluster{Cluster: s.Cluster, b: b}) })
+	b.Run("large", func(b *testing.B) { r.benchLargeNVMeVolume(&processCluster{Cluster: s.Cluster, b: b}) })
 	b.Run("pause", func(b *testing.B) { r.benchNVMePauses(&processCluster{Cluster: s.Cluster, b: b}) })
 }
 
 // attachOverNVMe returns the host's configuration and portals, of which the first is the primary's.
-func (s *processCluster) attachOverNVMe(name string) (initiator.Config, []string) {
-	s.runCLI("volume", "create", name, "--type", cairn.MirroredType, "--proto", "nvme", "--size", fmt.Sprint(nvmeSizeMiB, "MiB"))
+func (s *processCluster) attachOverNVMe(name string, sizeMiB int64) (initiator.Config, []string) {
+	s.runCLI("volume", "create", name, "--type", cairn.MirroredType, "--proto", "nvme", "--size", fmt.Sprint(sizeMiB, "MiB"))
 	var attachment struct {
 		Connection struct {
 			Data struct {
@@ -65,7 +67,7 @@ func (c *batchingConn) Write(pdu []byte) (_ int, err error) {
 
 func (r *report) benchNVMeCost(s *processCluster) {
 	b, depth := s.b, 1
-	config, portals := s.attachOverNVMe("nvme")
+	config, portals := s.attachOverNVMe("nvme", nvmeSizeMiB)
 	config.Dial = func(ctx context.Context) (net.Conn, error) {
 		conn, err := new(net.Dialer).DialContext(ctx, "tcp", portals[0])
 		return &batchingConn{Conn: conn, depth: &depth}, err
@@ -137,7 +139,7 @@ func runNVMeRequests(ctx context.Context, c *initiator.Controller, isWrite bool,
 }
 
 func (r *report) benchNVMePauses(s *processCluster) {
-	ctx, host := s.b.Context(), initiator.NewHost(s.attachOverNVMe("paused"))
+	ctx, host := s.b.Context(), initiator.NewHost(s.attachOverNVMe("paused", nvmeSizeMiB))
 	defer host.Close()
 	longestWriteDuring := func(do func() error) (longest time.Duration) {
 		_ = host.CheckPaths(ctx) // This closes the path to a server that was killed.
@@ -167,4 +169,34 @@ func (r *report) benchNVMePauses(s *processCluster) {
 		s.mustSucceed(s.Revive(ctx, primary))
 		return longest.Seconds()
 	})})
+}
+
+// benchLargeNVMeVolume trims a sparse volume with snapshots as mkfs does: in the largest pieces, and
+// with a full queue. Linux resets a controller if one command takes 30 s.
+func (r *report) benchLargeNVMeVolume(s *processCluster) {
+	const size, snapshots, piece, depth = 4 << 40, 31, 256 << 20, 127
+	ctx, host := s.b.Context(), initiator.NewHost(s.attachOverNVMe("large", size/mib))
+	defer host.Close()
+	s.mustSucceed(host.CheckPaths(ctx))
+	data := randomData(256 << 10)
+	for i := range snapshots {
+		for range 8 {
+			s.mustSucceed(host.Do(ctx, func(c *initiator.Controller) error { return c.Write(ctx, data, rand.Int64N(size/mib)*mib, false) }))
+		}
+		s.runCLI("snapshot", "create", "volume/large", fmt.Sprint("s", i))
+	}
+	var trims errgroup.Group
+	trims.SetLimit(depth)
+	durations, start := make([]time.Duration, size/piece), time.Now()
+	for i := range durations {
+		trims.Go(func() error {
+			defer func(start time.Time) { durations[i] = time.Since(start) }(time.Now())
+			return host.Do(ctx, func(c *initiator.Controller) error { return c.Trim(ctx, int64(i)*piece, piece) })
+		})
+	}
+	s.mustSucceed(trims.Wait())
+	r.addRow(row{
+		title: "NVMe/TCP, longest command while 4 TiB with 31 snapshots are trimmed", unit: "s", goal: goalAtMost(30),
+		figures: []float64{slices.Max(durations).Seconds()}, detail: fmt.Sprintf("%.3g s for all", time.Since(start).Seconds()),
+	})
 }
