@@ -86,9 +86,9 @@ func (t *ShareType) NeedsNetworkFence(p Protocol) bool {
 }
 
 // OffersServiceAddress reports whether shares of this type can have a service address when served
-// over p.
+// over p. A multipath host needs none.
 func (t *ShareType) OffersServiceAddress(p Protocol) bool {
-	return t.NeedsNetworkFence(p) || t.Replication == ReplicationSync && t.Failover == FailoverAuto
+	return t.NeedsNetworkFence(p) || t.Replication == ReplicationSync && t.Failover == FailoverAuto && !p.Traits().Multipath
 }
 
 // MultiAttach reports whether volumes of this type may be attached to several hosts simultaneously.

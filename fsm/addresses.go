@@ -85,6 +85,9 @@ func (c *SetServiceAddress) apply(tx *Tx) (string, error) {
 }
 
 func (tx *Tx) checkCanHaveAddress(share *cairn.Share) error {
+	if traits := share.Protocol.Traits(); traits.Multipath {
+		return wrapf(cairn.ErrNotSupported, "%s: needs no service address, because hosts of %s connect to each node", share.Ref(), traits.Title)
+	}
 	if !tx.Type(share.Type).OffersServiceAddress(share.Protocol) {
 		return wrapf(cairn.ErrNotSupported, "%s: cannot have a service address; that needs a type with failover=auto, and nfs, iscsi or synchronous replication", share.Ref())
 	}

@@ -78,6 +78,19 @@ func TestMultipathAttachments(t *testing.T) {
 	}
 }
 
+func TestMultipathVolumeTakesNoServiceAddress(t *testing.T) {
+	const attach = "allow s-z host h rw initiator=nqn.h; report r-z present;"
+	for _, script := range []string{attach + "client-range lan 10.0.0.0/24 10.0.0.9", "client-range lan 10.0.0.0/24 10.0.0.9;" + attach} {
+		v, err := runMirroredScript(t, multipathSetup()+script)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if address, conditions := v.ServiceAddress("s-z"), v.addressConditions(v.Share("s-z")); address.IsValid() || len(conditions) > 0 {
+			t.Errorf("after %q: the address is %s, and the conditions are %v", script, address, conditions)
+		}
+	}
+}
+
 func TestPortalsStartWithReplicasAndOmitNodesThatAreDown(t *testing.T) {
 	for script, want := range map[string][]string{
 		"":                               {"n2:1", "n3:1", "n1:1"},

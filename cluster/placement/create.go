@@ -154,6 +154,9 @@ func (p *Planner) Create(v *fsm.View, c *Creation, names Resolver) (fsm.Command,
 		return nil, err
 	}
 	c.fenced = kind.NeedsNetworkFence(share.Protocol) || c.Address != ""
+	if traits := share.Protocol.Traits(); c.Address != "" && traits.Multipath {
+		return nil, fmt.Errorf("service address %.60q: is not needed, because hosts of %s connect to each node: %w", c.Address, traits.Title, cairn.ErrNotSupported)
+	}
 	if c.Address != "" && !kind.OffersServiceAddress(share.Protocol) {
 		return nil, fmt.Errorf("service address %.60q: needs a type with failover=auto, and nfs, iscsi or synchronous replication: %w", c.Address, cairn.ErrNotSupported)
 	}

@@ -235,7 +235,7 @@ func (r *runner) checkLevelChange(ctx context.Context, volume *pb.Share, in *pb.
 		}
 		effect := "programs that use it can no longer write; to undo this, attach it again without --read-only"
 		if in.GetLevel() == string(cairn.AccessRW) {
-			effect = "anyone who has the read-only URL can write; to get a new secret, detach the volume and attach it again"
+			effect = "anyone who has that secret can write; to get a new secret, detach the volume and attach it again"
 		}
 		r.notef("%s: warning: this changes the attachment of host %s from %s to %s and retains its secret, so %s", shareRef(volume), old.GetHost(), old.GetLevel(), in.GetLevel(), effect)
 	}
