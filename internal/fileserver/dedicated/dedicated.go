@@ -10,13 +10,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -53,7 +54,6 @@ type Exporter struct {
 type server struct {
 	*ganesha.Exporter
 	dir      string
-	port     uint16
 	redirect *redirect
 	spec     drivers.ExportSpec // guarded by Exporter.mu; it has no rules unless they are in force
 	stop     func() error       // runs once, and blocks while requests wait for the share's volume
@@ -113,42 +113,55 @@ func (e *Exporter) createServer(spec drivers.ExportSpec) (_ *server, err error) 
 	defer e.mu.Unlock()
 	s := &server{dir: filepath.Join(e.dir, string(spec.ID.Replica)), spec: spec}
 	s.spec.Rules = nil
-	if s.port, err = e.findFreePort(); err != nil {
+	port, reservation, err := reservePort()
+	if err != nil {
 		return nil, err
 	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, reservation.Close())
+		}
+	}()
 	if err := os.RemoveAll(s.dir); err != nil {
 		return nil, err
 	}
 	config := e.config
 	config.StateDir, config.Silence, config.Logger = s.dir, silence, config.Logger.With("share", spec.Share)
-	config.Dedicated = &ganesha.Dedicated{Port: s.port, Owner: string(spec.Share), RecoveryDir: spec.RecoveryDir, Throttle: spec.Throttle}
+	config.Dedicated = &ganesha.Dedicated{Port: port, Owner: string(spec.Share), RecoveryDir: spec.RecoveryDir, Throttle: spec.Throttle}
 	if s.Exporter, err = ganesha.New(config); err != nil {
 		return nil, err
 	}
-	if s.redirect, err = createRedirect("cairn_nfs_"+string(spec.ID.Replica), spec.Address.Addr(), config.Port, s.port); err != nil {
+	if s.redirect, err = createRedirect("cairn_nfs_"+string(spec.ID.Replica), spec.Address.Addr(), config.Port, port); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	// The redirect ends last, because the node's own server would reject the clients' handles.
-	s.stop = sync.OnceValue(func() error { return errors.Join(s.Close(), s.redirect.close(), os.RemoveAll(s.dir)) })
+	s.stop = sync.OnceValue(func() error {
+		return errors.Join(s.Close(), s.redirect.close(), reservation.Close(), os.RemoveAll(s.dir))
+	})
 	e.servers[spec.ID] = s
 	return s, nil
 }
 
-// findFreePort needs e.mu.
-func (e *Exporter) findFreePort() (uint16, error) {
-	isTaken := make(map[uint16]bool)
-	for _, s := range e.servers {
-		isTaken[s.port] = true
-	}
+// reservePort returns a free port, which no other server gets until the reservation is closed.
+// Ganesha binds the port later, and again after each restart. The nodes of one machine would choose
+// the same port meanwhile, so the reservation is an abstract socket, which the whole network
+// namespace sees and which ends with its process.
+func reservePort() (port uint16, reservation io.Closer, err error) {
 	for port := uint16(firstPort); port < firstPort+maxServers; port++ {
-		if isTaken[port] {
+		reservation, err := net.ListenPacket("unixgram", fmt.Sprint("@cairn/nfs-port/", port))
+		if errors.Is(err, syscall.EADDRINUSE) {
 			continue
+		} else if err != nil {
+			return 0, nil, fmt.Errorf("reservation of port %d: %w", port, err)
 		}
-		if listener, err := net.Listen("tcp", ":"+strconv.Itoa(int(port))); err == nil {
-			return port, listener.Close()
+		if listener, err := net.Listen("tcp", fmt.Sprint(":", port)); err == nil && listener.Close() == nil {
+			return port, reservation, nil
+		}
+		if err := reservation.Close(); err != nil {
+			return 0, nil, err
 		}
 	}
-	return 0, fmt.Errorf("the ports %d to %d are all in use; move some shares to other nodes: %w", firstPort, firstPort+maxServers-1, cairn.ErrUnavailable)
+	return 0, nil, fmt.Errorf("the ports %d to %d are all in use; move some shares to other nodes: %w", firstPort, firstPort+maxServers-1, cairn.ErrUnavailable)
 }
 
 // Unexport implements drivers.Exporter. It kills a dedicated server, because one that shuts down
