@@ -3,6 +3,7 @@ package cairn
 import (
 	"cmp"
 	"maps"
+	"strconv"
 )
 
 // ReplicationWritable is the replication_type that the API shows for a type with HasWritableReplicas.
@@ -15,14 +16,20 @@ func (r ReplicationType) IsSynchronous() bool {
 }
 
 // WithWritableDefaults returns the extra specs of a type with those that replication_type=writable
-// implies. As in Manila, a new share has one replica, and its owner adds the others.
+// implies. As in Manila, a new share has one replica, and its owner adds the others. A type that asks
+// for more replicas or copies is as durable as any synchronous one.
 func WithWritableDefaults(specs map[string]string) map[string]string {
 	if specs["replication_type"] != string(ReplicationWritable) {
 		return specs
 	}
 	all := maps.Clone(specs)
-	for key, value := range map[string]string{"failover": string(FailoverAuto), SpecDefaultReplicas: "1", SpecMinCopies: "1"} {
-		all[key] = cmp.Or(all[key], value)
+	all["failover"] = cmp.Or(all["failover"], string(FailoverAuto))
+	if cmp.Or(all[SpecMinCopies], "1") == "1" {
+		all[SpecDefaultReplicas] = cmp.Or(all[SpecDefaultReplicas], "1")
+	}
+	// With the usual number of copies, these shares would stop with any of their nodes.
+	if n, err := strconv.Atoi(all[SpecDefaultReplicas]); err == nil && n <= DefaultMinCopies {
+		all[SpecMinCopies] = cmp.Or(all[SpecMinCopies], "1")
 	}
 	return all
 }

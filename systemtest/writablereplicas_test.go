@@ -1,11 +1,13 @@
 package systemtest
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/local"
 	"github.com/cairn-storage/cairn/internal/testkit/nfsclient"
 	cairnv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
@@ -26,6 +28,7 @@ func TestWritableReplicas(t *testing.T) {
 	withPreparedVolumeShares(t, 3, "[openstack]\n", func(*local.Server) {}, func(c *volumeShareCluster) {
 		s := createWritableShare(c)
 		s.expectSharedWrites("first", 3)
+		s.awaitSingleCopy(false)
 
 		first, lost := s.primary(), s.state.activeServer()
 		for id := range s.clients {
@@ -55,6 +58,7 @@ func TestWritableReplicas(t *testing.T) {
 		s.manila.awaitFields(manilaReplicas+"?share_id=$share", jsonFields{"share_replicas.#": 2})
 		delete(s.clients, deleted)
 		s.expectSharedWrites("after the deletion", 2)
+		s.loseOnlyMirror()
 		for _, client := range s.clients {
 			c.expectContent(client, "first "+deleted, deleted)
 			c.mustSucceed(client.Close()) // It needs the address.
@@ -76,6 +80,7 @@ func createWritableShare(c *volumeShareCluster) *writableShare {
 	m.call("POST /share/v2/shares/$share/action", `{"allow_access": {"access_type": "ip", "access_to": "0.0.0.0/0"}}`)
 	ids := []string{s.primary()}
 	s.expectRejection("DELETE "+manilaReplicas+"/"+ids[0], "", "add another one first")
+	s.awaitSingleCopy(true)
 	for range 2 {
 		m.create("replica", manilaReplicas, `{"share_replica": {"share_id": "$share"}}`, "available")
 		if got := m.call("GET "+manilaReplicas+"/$replica", ""); got["share_replica.replica_state"] != "active" || got["share_replica.cast_rules_to_readonly"] != false {
@@ -88,6 +93,34 @@ func createWritableShare(c *volumeShareCluster) *writableShare {
 		s.clients[id] = c.mount(s.location(id), id)
 	}
 	return s
+}
+
+// loseOnlyMirror checks that a write with one copy is acknowledged only when Manila and the status
+// report that.
+func (s *writableShare) loseOnlyMirror() {
+	s.t.Helper()
+	s.awaitSingleCopy(false)
+	share, err := s.state.getShare(s.ctx)
+	s.mustSucceed(err)
+	mirror := share.GetReplicas()[1]
+	s.manila.server = s.state.activeServer()
+	s.mustSucceed(s.Server(mirror.GetNode()).Kill())
+	s.mustSucceed(s.clients[mirror.GetId()].WriteFile(s.ctx, "alone", []byte("one copy")))
+	if state := s.manila.call("GET "+manilaReplicas+"/"+mirror.GetId(), "")["share_replica.replica_state"]; state != "out_of_sync" || !s.hasSingleCopy() {
+		s.t.Errorf("after a write without the mirror: it is %v, and the status is:\n%s", state, s.runCLI("status").stdout)
+	}
+	s.mustSucceed(s.Server(mirror.GetNode()).Start())
+	s.awaitState(mirror.GetId(), "active")
+	s.awaitSingleCopy(false)
+}
+
+func (s *writableShare) hasSingleCopy() bool {
+	return strings.Contains(s.runCLI("status", "-o", "json").stdout, string(cairn.ReasonSingleCopy))
+}
+
+func (s *writableShare) awaitSingleCopy(want bool) {
+	s.t.Helper()
+	s.waitUntil(syncTimeout, fmt.Sprint("single_copy: ", want), func(context.Context) (bool, error) { return s.hasSingleCopy() == want, nil })
 }
 
 func (s *writableShare) primary() string {

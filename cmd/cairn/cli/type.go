@@ -53,7 +53,7 @@ revert_to_snapshot_support, mount_snapshot_support, and replication_type (dr, or
 over WebDAV). Features that you omit are disabled. With replication, failover=auto promotes a standby when a node
 fails, and default_replicas=N is the number of replicas of a new share. With replication_type=sync, encrypted=true
 encrypts each share or volume with a key of its own. replication_type=writable is sync for shares with a service
-address, which is the location of every replica; it implies failover=auto, default_replicas=1 and min_copies=1.
+address, which is the location of every replica; it implies failover=auto, and by default a share has one replica.
 
 Types for volumes (--format block) also take:
   multiattach=true                 several hosts can attach a volume at the same time
