@@ -115,14 +115,15 @@ func TestTempestWithWritableReplicas(t *testing.T) {
 		}
 		runShell(t, t.TempDir(), "ip link add lan up type bridge; ip address add 10.77.0.1/24 dev lan")
 		dir, _ := startTempestCloud(t, "dir", "", "", "")
-		// The tests of snapshots and of resync wait for in_sync, which no writable replica ever is.
-		// Unlike real nodes, these share their ports, so two may choose one for new NFS servers.
+		// Manila's driver interface requires the state active of a writable replica (create_replica in
+		// share/driver.py), and test_promote_share_replica_for_writable_share_type waits for that. The
+		// tests of snapshots, revert and resync wait for in_sync with any type, so no conforming back
+		// end passes them unchanged. They use the constant only to wait for a complete replica.
 		runShell(t, dir, `cairn address-range add lan 10.77.0.10-10.77.0.250/24
 mkdir plugin
 cp -a /usr/lib/python3/dist-packages/manila_tempest_tests plugin
 sed -i 's/^REPLICATION_STATE_IN_SYNC = .*/REPLICATION_STATE_IN_SYNC = "active"/' plugin/*/common/constants.py
-sed -i -E 's/^(run_manage_unmanage.*) = true/\1 = false/; s/= readable/= writable/; /^\[share\]/a run_shrink_tests = false' tempest.conf
-sed -i '/^\[share\]/a share_creation_retry_number = 3' tempest.conf`,
+sed -i -E 's/^(run_manage_unmanage.*) = true/\1 = false/; s/= readable/= writable/; /^\[share\]/a run_shrink_tests = false' tempest.conf`,
 			"CAIRN_CONFIG="+dir+"/admin.toml")
 		t.Setenv("PYTHONPATH", dir+"/plugin")
 		runTempest(t, dir, manilaTests+`.*(test_replication|_replica)`, "")

@@ -104,6 +104,7 @@ func suites(t *tree) []suite {
 		{check: check{name: "smbtorture", args: []string{"smbtorture"}, retry: retryAll}, own: []string{"drivers/samba"}},
 		{check: check{name: "openstack", args: []string{"openstack"}, retry: retryAll}, own: []string{"rpc/openstack", "docs/openstack.md"}, uses: system},
 		{check: check{name: "tempest", args: []string{"tempest"}, retry: retryAll}, shards: 6, own: []string{"rpc/openstack"}, uses: system},
+		{check: check{name: "tempest-writable", args: []string{"tempest-writable"}, retry: retryAll}, own: []string{"rpc/openstack", "internal/fileserver/dedicated"}, uses: system},
 		{check: check{name: "bench", args: []string{"bench-check"}, retry: retryAll}, own: []string{"bench", "docs/performance.md"}, uses: binary},
 		{check: check{name: "reboots", args: []string{"reboots-test"}, prepare: "lab", retry: retryAll, isScript: true}, shards: 2, own: []string{
 			"rpc/attach", "deploy/lab/reboots", "deploy/lab/reboots-guest",
