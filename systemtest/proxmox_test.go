@@ -29,7 +29,7 @@ func TestProxmox(t *testing.T) {
 		t.Run(release, func(t *testing.T) {
 			t.Parallel()
 			withNamespacesFor(t, syscall.CLONE_NEWNS|syscall.CLONE_NEWNET, 12*time.Minute, func(t *testing.T) {
-				c := newClusterWithConfig(t, local.Config{Executable: binary, Patience: 2})
+				c := newClusterWithConfig(t, local.Config{Executable: binary, Patience: 2, ServesNVMe: true})
 				c.mustSucceed(execCommand("ip", "link", "set", "lo", "up"))
 				c.mustSucceed(syscall.Mount("tmpfs", "/media", "tmpfs", 0, "")) // for a repository
 				c.mustSucceed(c.Start(t.Context(), 3))
@@ -47,6 +47,7 @@ func TestProxmox(t *testing.T) {
 					{"container", a.checkContainer},
 					{"special disks", a.checkSpecialDisks},
 					{"transfers", a.checkTransfers},
+					{"protocol", a.checkProtocol},
 					{"killed export", a.checkKilledExport},
 					{"ownership", a.checkOwnership},
 					{"migration", func() { a.checkMigration(b) }},
@@ -252,6 +253,34 @@ func (h *proxmoxHost) checkTransfers() {
 	h.must("pvesm free vms:vm-100-disk-1")
 	h.must("pvesm free vms:base-400-disk-0")
 	h.expectDisks("vms", "vm-100-disk-0")
+}
+
+// checkProtocol covers what needs no NVMe driver in the kernel. TestLabProxmoxOverNVMe has the rest.
+func (h *proxmoxHost) checkProtocol() {
+	expectProtocol := func(disk, want string) {
+		h.t.Helper()
+		var volume cairnv1.Share
+		if h.mustRun(&volume, "volume", "show", h.expand("${fast}."+disk), "--project", "pve"); volume.GetProtocol() != want {
+			h.t.Errorf("%s is served over %s, want %s", disk, volume.GetProtocol(), want)
+		}
+	}
+	h.expectError("pvesm add cairn bad --keyring pve.toml --cairn-protocol iscsi", "want nbd or nvme")
+	h.must("pvesm add cairn fast --keyring pve.toml --cairn-protocol nvme")
+	h.expectError("pvesm set fast --cairn-protocol NVMe", "want nbd or nvme")
+	h.must("pvesm alloc fast 700 '' 1M")
+	expectProtocol("vm-700-disk-0", "nvme")
+
+	// The stream ends within a sector, after a chunk of other data.
+	h.shell(`head -c 1048676 /dev/urandom >data; { printf '\144\0\020\0\0\0\0\0'; cat data; } >stream; truncate -s 1049088 data`)
+	h.must("pvesm import fast:base-700-disk-1 raw+size stream")
+	expectProtocol("base-700-disk-1", "nvme")
+	h.must("pvesm set fast --cairn-protocol nbd")
+	h.expect("vdisk_clone fast:base-700-disk-1 701 -", "clone_image", "vm-701-disk-0")
+	h.shell("cmp data %s; rm data stream", h.activate("fast:vm-701-disk-0"))
+	for _, disk := range []string{"vm-700-disk-0", "vm-701-disk-0", "base-700-disk-1"} {
+		h.must("pvesm free fast:%s", disk)
+	}
+	h.must("pvesm remove fast")
 }
 
 func (h *proxmoxHost) checkKilledExport() {

@@ -40,6 +40,11 @@ sub properties {
             type => 'string',
             default => 'mirrored',
         },
+        'cairn-protocol' => {
+            description => 'Protocol of new disks: nbd or nvme.',
+            type => 'string',
+            default => 'nbd',
+        },
         'cairn-prefix' => {
             description => 'Start of the names of the Cairn volumes. By default, a new and unique one.',
             type => 'string',
@@ -51,7 +56,7 @@ sub properties {
 sub options {
     return {
         'cairn-prefix' => { optional => 1, fixed => 1 },
-        map { $_ => { optional => 1 } } qw(cairn-type keyring content nodes disable bwlimit),
+        map { $_ => { optional => 1 } } qw(cairn-type cairn-protocol keyring content nodes disable bwlimit),
     };
 }
 
@@ -123,6 +128,7 @@ my sub call {
         keyring => keyring_path($storeid),
         prefix => prefix($storeid, $scfg),
         type => '' . ($scfg->{'cairn-type'} // 'mirrored'),
+        protocol => '' . ($scfg->{'cairn-protocol'} // 'nbd'),
         cluster_state($request{disk}),
         %request,
     }, $input, $output);
@@ -180,7 +186,7 @@ sub on_update_hook {
     my ($class, $storeid, $update, %secrets) = @_;
     die "the keyring cannot be deleted\n" if exists($secrets{keyring}) && !defined($secrets{keyring});
     # Other changes, such as disabling the storage, must work while the cluster is down.
-    return if !defined($secrets{keyring}) && !defined($update->{'cairn-type'});
+    return if !defined($secrets{keyring}) && !grep { defined($update->{$_}) } qw(cairn-type cairn-protocol);
     my $scfg = { %{ PVE::Storage::config()->{ids}->{$storeid} }, %$update };
     configure($storeid, $scfg, $secrets{keyring}, previous => keyring_path($storeid));
     return;

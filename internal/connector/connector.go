@@ -30,13 +30,19 @@ type Connector struct {
 	Libvirt func(d Disk) LibvirtSource
 	// WithTarget calls use while qemu-img can open the volume. ca verifies the volume's server.
 	WithTarget func(ctx context.Context, a *pb.Attachment, ca *x509.CertPool, use func(Target) error) error
+	// WithWriter calls use while this process can write to the volume, without a device. It is nil
+	// unless Cairn has its own client for the protocol.
+	WithWriter func(ctx context.Context, a *pb.Attachment, ca *x509.CertPool, use func(WriteFunc) error) error
 }
+
+// WriteFunc writes complete sectors to a volume, and returns once they are durable.
+type WriteFunc func(data []byte, offset int64) error
 
 // All returns the connectors of all block protocols, except those with Traits.PortNames.
 func All() []Connector {
 	return []Connector{
-		{Protocol: cairn.ProtocolNVMe, Initiator: kernelNVMe{}, Commands: nvmeCommands, WithTarget: withNVMeTarget},
-		{Protocol: cairn.ProtocolNBD, IsRelayed: true, QEMU: nbdForQEMU, Libvirt: nbdForLibvirt, WithTarget: withNBDTarget},
+		{Protocol: cairn.ProtocolNVMe, Initiator: kernelNVMe{}, Commands: nvmeCommands, WithTarget: withNVMeTarget, WithWriter: withNVMeWriter},
+		{Protocol: cairn.ProtocolNBD, IsRelayed: true, QEMU: nbdForQEMU, Libvirt: nbdForLibvirt, WithTarget: withNBDTarget, WithWriter: withNBDWriter},
 		{Protocol: cairn.ProtocolISCSI, Initiator: openISCSI{"", iscsi.TargetsOf}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},
 		// QEMU uses TCP, which every portal of iSER accepts too.
 		{Protocol: cairn.ProtocolISER, Initiator: openISCSI{"iser", iscsi.ISER{}.TargetsOf}, QEMU: iscsiForQEMU, Libvirt: iscsiForLibvirt, WithTarget: withISCSITarget},

@@ -18,6 +18,8 @@ const (
 	// tailTimeout limits the write of an image's last, partial sector. The server may flush
 	// gigabytes before it acknowledges the write.
 	tailTimeout = 30 * time.Minute
+	// writeTimeout limits the handshake and each request of withNBDWriter.
+	writeTimeout = 2 * time.Minute
 )
 
 func nbdForQEMU(d Disk, id, tlsDir string) (o QEMUOptions) {
@@ -74,4 +76,17 @@ func writeNBDTail(ctx context.Context, url string, ca *x509.CertPool, tail []byt
 		return cmp.Or(ctx.Err(), fmt.Errorf("the server could not store the image: %v; for the pool and its free space, an operator can see: cairn pool list: %w", err, cairn.ErrPrecondition))
 	}
 	return nil
+}
+
+func withNBDWriter(ctx context.Context, a *pb.Attachment, ca *x509.CertPool, use func(WriteFunc) error) error {
+	urls := a.GetUrls()
+	if len(urls) == 0 {
+		return fmt.Errorf("attachment %s: has no URL: %w", a.GetId(), cairn.ErrPrecondition)
+	}
+	server, err := client.Dial(ctx, urls[len(urls)-1], ca, writeTimeout)
+	if err != nil {
+		return err
+	}
+	defer server.Close()
+	return use(server.Write)
 }

@@ -13,6 +13,18 @@ import (
 )
 
 func withNVMeTarget(ctx context.Context, a *pb.Attachment, _ *x509.CertPool, use func(Target) error) error {
+	return withNVMeBridge(ctx, a, func(bridge *nbdbridge.Bridge) error {
+		return use(Target{Options: fmt.Sprintf("driver=nbd,host=127.0.0.1,port=%d,export=%s", bridge.Port(), bridge.Export), Secret: bridge.Export})
+	})
+}
+
+func withNVMeWriter(ctx context.Context, a *pb.Attachment, _ *x509.CertPool, use func(WriteFunc) error) error {
+	return withNVMeBridge(ctx, a, func(bridge *nbdbridge.Bridge) error {
+		return use(func(data []byte, offset int64) error { return bridge.Write(ctx, data, offset) })
+	})
+}
+
+func withNVMeBridge(ctx context.Context, a *pb.Attachment, use func(*nbdbridge.Bridge) error) error {
 	to := a.GetConnection().GetData()
 	hostKey, hostErr := cairn.ParseDHCHAPKey(to.GetDhchapSecret())
 	controllerKey, controllerErr := cairn.ParseDHCHAPKey(to.GetDhchapCtrlSecret())
@@ -27,7 +39,7 @@ func withNVMeTarget(ctx context.Context, a *pb.Attachment, _ *x509.CertPool, use
 	if err != nil {
 		return err
 	}
-	err = use(Target{Options: fmt.Sprintf("driver=nbd,host=127.0.0.1,port=%d,export=%s", bridge.Port(), bridge.Export), Secret: bridge.Export})
+	err = use(bridge)
 	if failure := bridge.Close(); failure != nil {
 		return cmp.Or(ctx.Err(), failure) // qemu-img knows only that a request has failed.
 	}

@@ -31,6 +31,10 @@ func rulePath(id string) string { return rulesDir + "/58-cairn-" + id + ".rules"
 // guestRule turns blkid off. Without its result, no rule activates LVM, RAID or btrfs.
 const guestRule = `ENV{UDEV_DISABLE_PERSISTENT_STORAGE_RULES_FLAG}="1", ENV{DM_UDEV_DISABLE_OTHER_RULES_FLAG}="1", OPTIONS:="nowatch"` + "\n"
 
+// GuestDir has a link to each disk of a guest and to its partitions, by which LVM's filter can reject
+// them. The kernel's name does not tell them from the host's own NVMe disks.
+const GuestDir = "/dev/disk/cairn-guest/"
+
 // udevRule returns the rules for a disk. systemd mounts only links that udev knows, and udev removes
 // the link if the device becomes another disk.
 func udevRule(id string, isForGuest bool) string {
@@ -47,7 +51,7 @@ ENV{DEVTYPE}=="disk", SYMLINK+="disk/by-id/cairn-@"
 ENV{DEVTYPE}=="partition", SYMLINK+="disk/by-id/cairn-@-part%n"
 `
 	if isForGuest {
-		rule += guestRule
+		rule += guestRule + `SYMLINK+="` + strings.TrimPrefix(GuestDir, "/dev/") + `%k"` + "\n"
 	}
 	return strings.ReplaceAll(rule, "@", id) + `LABEL="end"` + "\n"
 }

@@ -42,8 +42,8 @@ func (a *App) runProxmoxRequest(ctx context.Context, text string) error {
 	}
 	plugin := &proxmox.Plugin{
 		Request: req, API: r.client, CA: r.config.CA, Host: host, Machine: machine, Stdin: a.Stdin, Stdout: a.Stdout, Notef: a.notef,
-		AttachVolume: func(ctx context.Context, volume *pb.Share) error {
-			_, err := r.attachGuestDisk(ctx, volume, host, cairn.AccessRW, true)
+		AttachVolume: func(ctx context.Context, volume *pb.Share, level cairn.AccessLevel) error {
+			_, err := r.attachGuestDisk(ctx, volume, host, level, level == cairn.AccessRW)
 			return err
 		},
 		AttachSnapshot: func(ctx context.Context, snapshot *pb.Snapshot) error {

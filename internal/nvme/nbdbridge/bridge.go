@@ -89,6 +89,14 @@ func firstCause(err error) error {
 // Port returns the port on 127.0.0.1.
 func (b *Bridge) Port() int { return b.listener.Addr().(*net.TCPAddr).Port }
 
+// Write writes for this process, and returns once the data is durable.
+func (b *Bridge) Write(ctx context.Context, data []byte, offset int64) error {
+	if err := b.execute(ctx, nbd.Request{Command: nbd.Write, Offset: uint64(offset), Length: uint32(len(data))}, data); err != nil {
+		return err
+	}
+	return b.execute(ctx, nbd.Request{Command: nbd.Flush}, nil)
+}
+
 // Close closes all connections. It returns an error if any request has failed, because qemu-img
 // ignores that of its last flush.
 func (b *Bridge) Close() error {

@@ -87,61 +87,76 @@ func (p *Plugin) activate(ctx context.Context, open func() error) error {
 func (p *Plugin) activateOnce(ctx context.Context, open func() error) error {
 	link := p.linkPath(p.Snapshot)
 	if isSnapshotLink(link) {
-		snapshot, err := p.findSource(ctx)
-		if err != nil {
-			return err
-		}
-		return p.createLink(ctx, link, snapshot.GetId(), open, func() error { return p.AttachSnapshot(ctx, snapshot) })
+		return p.activateSnapshot(ctx, link, open)
 	}
 	volume, err := p.findReadyVolume(ctx)
 	if err != nil {
 		return err
 	}
-	return p.createLink(ctx, link, volume.GetId(), open, func() error {
-		if err := p.releaseIfOutranked(ctx, volume.GetId()); err != nil {
-			return err
-		}
-		return p.AttachVolume(ctx, volume)
+	p.noteMissingLVMFilter(volume)
+	return withLock(ctx, filepath.Base(link), func() error {
+		return p.createLink(ctx, link, volume.GetId(), open, func() error {
+			if err := p.releaseIfOutranked(ctx, volume.GetId()); err != nil {
+				return err
+			}
+			return p.AttachVolume(ctx, volume, cairn.AccessRW)
+		})
 	})
 }
 
-// createLink calls connect, and links to the device that it has created.
-func (p *Plugin) createLink(ctx context.Context, link, id string, open, connect func() error) error {
+func (p *Plugin) activateSnapshot(ctx context.Context, link string, open func() error) error {
+	snapshot, err := p.findSource(ctx)
+	if err != nil {
+		return err
+	}
+	volume, err := p.findVolume(ctx, p.Disk)
+	if err != nil {
+		return err
+	}
 	return withLock(ctx, filepath.Base(link), func() error {
-		old, err := readLink(link)
-		if err != nil {
-			return err
+		if !cairn.Protocol(volume.GetProtocol()).Traits().ExportsSnapshots {
+			return p.activateCopy(ctx, link, volume, snapshot, open)
 		}
-		if old != "" && old != id { // Another host has renamed or freed the disk that had this name.
-			if err := p.release(ctx, link, old); err != nil {
-				return err
-			}
-		}
-		if open == nil {
-			err = os.RemoveAll(exportMarker(link))
-		} else if old != id {
-			err = os.WriteFile(exportMarker(link), nil, 0o600)
-		}
-		if err != nil {
-			return err
-		}
-		// The link comes first, so that a deactivation finds whatever a failed attempt has left.
-		if err := os.MkdirAll(linkDir, 0o755); err != nil {
-			return err
-		}
-		if old != id {
-			if err := removeLinksTo(id); err != nil {
-				return err
-			}
-			if err := os.Symlink(attach.StablePath(id), link); err != nil {
-				return err
-			}
-		}
-		if err := connect(); err != nil || open == nil {
-			return err
-		}
-		return open()
+		return p.createLink(ctx, link, snapshot.GetId(), open, func() error { return p.AttachSnapshot(ctx, snapshot) })
 	})
+}
+
+// createLink calls connect, and links to the device that it has created. The caller holds the link's
+// lock.
+func (p *Plugin) createLink(ctx context.Context, link, id string, open, connect func() error) error {
+	old, err := readLink(link)
+	if err != nil {
+		return err
+	}
+	if old != "" && old != id { // Another host has renamed or freed the disk that had this name.
+		if err := p.release(ctx, link, old); err != nil {
+			return err
+		}
+	}
+	if open == nil {
+		err = os.RemoveAll(exportMarker(link))
+	} else if old != id {
+		err = os.WriteFile(exportMarker(link), nil, 0o600)
+	}
+	if err != nil {
+		return err
+	}
+	// The link comes first, so that a deactivation finds whatever a failed attempt has left.
+	if err := os.MkdirAll(linkDir, 0o755); err != nil {
+		return err
+	}
+	if old != id {
+		if err := removeLinksTo(id); err != nil {
+			return err
+		}
+		if err := os.Symlink(attach.StablePath(id), link); err != nil {
+			return err
+		}
+	}
+	if err := connect(); err != nil || open == nil {
+		return err
+	}
+	return open()
 }
 
 // removeLinksTo removes the links of a disk that another host has renamed. They would lead a new
@@ -204,11 +219,13 @@ func (p *Plugin) release(ctx context.Context, link, id string) error {
 	if err := removeDeviceWhenClosed(ctx, id); err != nil {
 		return fmt.Errorf("%s: %w", filepath.Base(link), err)
 	}
-	detach := p.detachVolume
+	var err error
 	if isSnapshotLink(link) {
-		detach = p.detachSnapshot
+		err = p.releaseSnapshot(ctx, id, p.isThisHost)
+	} else {
+		err = p.detachVolume(ctx, id, p.isThisHost)
 	}
-	if err := detach(ctx, id, p.isThisHost); err != nil {
+	if err != nil {
 		return err
 	}
 	if err := os.RemoveAll(link); err != nil {
@@ -249,7 +266,20 @@ func (p *Plugin) releaseEverywhere(ctx context.Context, volume *pb.Share) error 
 			return err
 		}
 	}
+	if err := p.deleteCopies(ctx, func(c snapshotCopy) bool { return c.volume == volume.GetId() }); err != nil {
+		return err
+	}
 	return p.detachVolume(ctx, volume.GetId(), p.isProxmoxHost)
+}
+
+// releaseSnapshot ends the access of hosts to a snapshot. id may also be that of a copy.
+func (p *Plugin) releaseSnapshot(ctx context.Context, id string, isSelected func(host string) bool) error {
+	if err := p.detachSnapshot(ctx, id, isSelected); err != nil {
+		return err
+	}
+	return p.deleteCopies(ctx, func(c snapshotCopy) bool {
+		return (c.GetId() == id || c.GetSourceSnapshot() == id) && isSelected(c.host)
+	})
 }
 
 func (p *Plugin) detachVolume(ctx context.Context, id string, isSelected func(host string) bool) error {

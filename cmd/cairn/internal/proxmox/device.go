@@ -15,6 +15,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/hypervisor"
 	"github.com/cairn-storage/cairn/rpc/attach"
+	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
 const (
@@ -111,4 +112,15 @@ func awaitDeviceSize(ctx context.Context, id string, size int64) error {
 		}
 		return fmt.Errorf("%s: still has %d bytes, but its volume has %d; repeat the resize: %w", device, current, size, cairn.ErrTimeout)
 	})
+}
+
+// noteMissingLVMFilter is for NVMe disks, which Proxmox's default filter does not reject.
+func (p *Plugin) noteMissingLVMFilter(volume *pb.Share) {
+	const path = "/etc/lvm/lvm.conf"
+	if volume.GetProtocol() != string(cairn.ProtocolNVMe) {
+		return
+	}
+	if text, err := os.ReadFile(path); err == nil && !strings.Contains(string(text), attach.GuestDir) {
+		p.Notef(`%s: warning: this host's LVM scans it; add "r|%s|" to global_filter in %s`, p.Disk, attach.GuestDir, path)
+	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,10 +23,12 @@ type Request struct {
 	// Timeout is the number of seconds after which the module kills this process; 0 means never.
 	Timeout float64
 
-	Keyring string   // path of the client configuration
-	Prefix  string   // starts the names of the storage's volumes
-	Type    string   // type of new volumes
-	Nodes   []string // the hosts of the Proxmox cluster
+	Keyring string // path of the client configuration
+	Prefix  string // starts the names of the storage's volumes
+	Type    string // type of new volumes
+	// Protocol is that of new volumes. A module that is older than the option passes none.
+	Protocol cairn.Protocol
+	Nodes    []string // the hosts of the Proxmox cluster
 
 	OfflineNodes []string // those of Nodes that have left the cluster's membership
 	GuestNode    string   // the one that has the configuration of Disk's guest; empty if none has
@@ -41,7 +44,7 @@ type Request struct {
 
 // ParseRequest decodes and validates a request.
 func ParseRequest(text string) (Request, error) {
-	var req Request
+	req := Request{Protocol: cairn.ProtocolNBD}
 	if err := json.Unmarshal([]byte(text), &req); err != nil {
 		return req, fmt.Errorf("request: %v: %w", err, cairn.ErrInvalid)
 	}
@@ -50,6 +53,10 @@ func ParseRequest(text string) (Request, error) {
 	}
 	if strings.Contains(req.Prefix, ".") { // Prefix a would otherwise claim the volumes of a.vm-1-b.
 		return req, fmt.Errorf("prefix %q: must not contain a dot: %w", req.Prefix, cairn.ErrInvalid)
+	}
+	// Only over these does an incoming host's first write revoke the other hosts.
+	if all := []cairn.Protocol{cairn.ProtocolNBD, cairn.ProtocolNVMe}; !slices.Contains(all, req.Protocol) {
+		return req, fmt.Errorf("cairn-protocol %.40q: want %s: %w", req.Protocol, cairn.JoinProtocols(all), cairn.ErrInvalid)
 	}
 	for _, name := range []string{req.Disk, req.Target} {
 		if name != "" && ownerOf(name) == "" {
@@ -83,7 +90,7 @@ type Plugin struct {
 	// Machine keeps this host from detaching another one that has its name.
 	Machine string
 	// AttachVolume and AttachSnapshot create a device at attach.StablePath.
-	AttachVolume   func(context.Context, *pb.Share) error
+	AttachVolume   func(context.Context, *pb.Share, cairn.AccessLevel) error
 	AttachSnapshot func(context.Context, *pb.Snapshot) error
 	Stdin          io.Reader // data of an import
 	Stdout         io.Writer // data of an export, or the result

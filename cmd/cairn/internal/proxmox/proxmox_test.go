@@ -13,13 +13,15 @@ import (
 
 func TestParseRequestRejectsBadNames(t *testing.T) {
 	for name, text := range map[string]string{
-		"not JSON":             `status`,
-		"no prefix":            `{}`,
-		"dot in the prefix":    `{"prefix": "a.vm-1-b"}`,
-		"foreign volume":       `{"prefix": "a", "disk": "db"}`,
-		"path as a disk":       `{"prefix": "a", "disk": "vm-1-a/b"}`,
-		"path as a snapshot":   `{"prefix": "a", "disk": "vm-1-a", "snapshot": "../b"}`,
-		"another guest's disk": `{"prefix": "a", "guest": "1", "target": "vm-11-a"}`,
+		"not JSON":                  `status`,
+		"no prefix":                 `{}`,
+		"dot in the prefix":         `{"prefix": "a.vm-1-b"}`,
+		"foreign volume":            `{"prefix": "a", "disk": "db"}`,
+		"path as a disk":            `{"prefix": "a", "disk": "vm-1-a/b"}`,
+		"path as a snapshot":        `{"prefix": "a", "disk": "vm-1-a", "snapshot": "../b"}`,
+		"unknown protocol":          `{"prefix": "a", "protocol": "nvme-tcp"}`,
+		"protocol with two writers": `{"prefix": "a", "protocol": "iscsi"}`,
+		"another guest's disk":      `{"prefix": "a", "guest": "1", "target": "vm-11-a"}`,
 	} {
 		t.Run(name, func(t *testing.T) {
 			if _, err := ParseRequest(text); !errors.Is(err, cairn.ErrInvalid) {

@@ -95,7 +95,7 @@ func (p *Plugin) deleteSnapshot(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err := p.detachSnapshot(ctx, snapshot.GetId(), p.isProxmoxHost); err != nil {
+	if err := p.releaseSnapshot(ctx, snapshot.GetId(), p.isProxmoxHost); err != nil {
 		return err
 	}
 	resp, err := p.API.Snapshots().DeleteSnapshot(ctx, &pb.DeleteSnapshotRequest{Snapshot: snapshot.GetId()})

@@ -34,7 +34,7 @@ func ConfigPath(ctx context.Context, req Request) (string, error) {
 	return path, withLock(ctx, filepath.Base(path), func() error { return record.WriteFile(path, keyring, 0o600) })
 }
 
-// checkStorage rejects credentials and types with which the storage would not work, or be unsafe.
+// checkStorage rejects credentials, types and protocols with which the storage would not work, or be unsafe.
 func (p *Plugin) checkStorage(ctx context.Context) error {
 	account, err := p.API.Accounts().GetAccount(ctx, &pb.GetAccountRequest{})
 	if err != nil {
@@ -101,7 +101,7 @@ func (p *Plugin) status(ctx context.Context) (space, error) {
 	)
 	queries.Go(func() { volumes, failures[0] = p.listVolumes(ctx) })
 	queries.Go(func() {
-		capacity, failures[1] = p.API.Quotas().GetCapacity(ctx, &pb.GetCapacityRequest{Type: p.Type, Protocol: string(cairn.ProtocolNBD)})
+		capacity, failures[1] = p.API.Quotas().GetCapacity(ctx, &pb.GetCapacityRequest{Type: p.Type, Protocol: string(p.Protocol)})
 	})
 	queries.Go(func() { quota, failures[2] = p.queryRemainingQuota(ctx) })
 	queries.Wait()

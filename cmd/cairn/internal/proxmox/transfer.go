@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn"
-	nbd "github.com/cairn-storage/cairn/drivers/nbd/client"
+	"github.com/cairn-storage/cairn/internal/connector"
 	"github.com/cairn-storage/cairn/rpc/attach"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
@@ -42,7 +42,7 @@ func (p *Plugin) importDisk(ctx context.Context) (_ string, err error) {
 	}
 	start := func() (*pb.ImportVolumeResponse, error) {
 		return p.API.Volumes().ImportVolume(ctx, &pb.ImportVolumeRequest{
-			Name: p.volumeName(p.Disk), Size: roundToSectors(size), Type: p.Type, Protocol: string(cairn.ProtocolNBD),
+			Name: p.volumeName(p.Disk), Size: roundToSectors(size), Type: p.Type, Protocol: string(p.Protocol),
 		})
 	}
 	resp, err := start()
@@ -68,30 +68,35 @@ func (p *Plugin) importDisk(ctx context.Context) (_ string, err error) {
 	return p.Disk, nil
 }
 
-// writeVolume copies the stream to a new volume, and omits chunks of zeros.
+// writeVolume copies the stream to a new volume.
 func (p *Plugin) writeVolume(ctx context.Context, attachment *pb.Attachment, size int64) error {
 	ca := x509.NewCertPool()
 	ca.AppendCertsFromPEM(p.CA) // The client has validated it.
-	urls := attachment.GetUrls()
-	if len(urls) == 0 {
-		return fmt.Errorf("%s: is not served: %w", p.Disk, cairn.ErrUnavailable)
-	}
-	server, err := nbd.Dial(ctx, urls[len(urls)-1], ca, stepTimeout)
+	c, err := connector.For(attachment)
 	if err != nil {
 		return fmt.Errorf("%s: %w", p.Disk, err)
 	}
-	defer server.Close()
+	err = c.WithWriter(ctx, attachment, ca, func(write connector.WriteFunc) error { return copyStream(ctx, write, p.Stdin, size) })
+	if err != nil {
+		return fmt.Errorf("import of %s: %w", p.Disk, err)
+	}
+	return nil
+}
+
+// copyStream omits chunks of zeros, and fills the last sector with zeros.
+func copyStream(ctx context.Context, write connector.WriteFunc, stream io.Reader, size int64) error {
 	buffer, zeros := make([]byte, chunkSize), make([]byte, chunkSize)
 	for offset := int64(0); offset < size; offset += chunkSize {
-		chunk := buffer[:min(chunkSize, size-offset)]
-		if n, err := io.ReadFull(p.Stdin, chunk); err != nil {
-			return fmt.Errorf("import: the stream ends after %d of %d bytes: %w", offset+int64(n), size, err)
+		n, err := io.ReadFull(stream, buffer[:min(chunkSize, size-offset)])
+		if err != nil {
+			return fmt.Errorf("the stream ends after %d of %d bytes: %w", offset+int64(n), size, err)
 		}
-		if !bytes.Equal(chunk, zeros[:len(chunk)]) {
-			err = server.Write(chunk, offset)
+		chunk := buffer[:roundToSectors(int64(n))]
+		if clear(chunk[n:]); !bytes.Equal(chunk, zeros[:len(chunk)]) {
+			err = write(chunk, offset)
 		}
 		if err := errors.Join(err, ctx.Err()); err != nil {
-			return fmt.Errorf("%s: %w", p.Disk, err)
+			return err
 		}
 	}
 	return nil

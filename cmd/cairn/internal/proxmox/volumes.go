@@ -31,13 +31,18 @@ func (p *Plugin) findVolume(ctx context.Context, disk string) (*pb.Share, error)
 
 // findReadyVolume returns the request's volume, when a clone has received its data.
 func (p *Plugin) findReadyVolume(ctx context.Context) (*pb.Share, error) {
-	volume, err := p.findVolume(ctx, p.Disk)
+	return p.awaitData(ctx, p.Disk)
+}
+
+// awaitData is like findVolume, but waits while a clone is being created.
+func (p *Plugin) awaitData(ctx context.Context, disk string) (*pb.Share, error) {
+	volume, err := p.findVolume(ctx, disk)
 	if volume.GetStatus() != string(cairn.StatusCreating) {
 		return volume, err
 	}
 	p.Notef("%s: waiting until its data has been copied", p.Disk)
 	err = hypervisor.Retry(ctx, time.Second, isTransient, func() (err error) {
-		if volume, err = p.findVolume(ctx, p.Disk); volume.GetStatus() != string(cairn.StatusCreating) {
+		if volume, err = p.findVolume(ctx, disk); volume.GetStatus() != string(cairn.StatusCreating) {
 			return err
 		}
 		if fault := volume.GetFault(); fault != nil {
@@ -48,13 +53,18 @@ func (p *Plugin) findReadyVolume(ctx context.Context) (*pb.Share, error) {
 	return volume, err
 }
 
-func (p *Plugin) listVolumes(ctx context.Context) (own []*pb.Share, _ error) {
+// listVolumes returns the volumes that are disks of the storage.
+func (p *Plugin) listVolumes(ctx context.Context) ([]*pb.Share, error) {
+	return p.selectVolumes(ctx, func(v *pb.Share) bool { return p.diskOf(v) != "" })
+}
+
+func (p *Plugin) selectVolumes(ctx context.Context, isSelected func(*pb.Share) bool) (own []*pb.Share, _ error) {
 	for req := (&pb.ListSharesRequest{Format: string(cairn.FormatBlock)}); ; {
 		page, err := p.API.Shares().ListShares(ctx, req)
 		if err != nil {
 			return nil, err
 		}
-		own = append(own, slices.DeleteFunc(page.GetShares(), func(v *pb.Share) bool { return p.diskOf(v) == "" })...)
+		own = append(own, slices.DeleteFunc(page.GetShares(), func(v *pb.Share) bool { return !isSelected(v) })...)
 		if req.PageToken = page.GetNextPageToken(); req.PageToken == "" {
 			return own, nil
 		}
@@ -118,7 +128,7 @@ func (p *Plugin) findFreeName(ctx context.Context, kind string) (string, error) 
 
 func (p *Plugin) newCreateRequest(disk string, size int64) *pb.CreateShareRequest {
 	return &pb.CreateShareRequest{
-		Name: p.volumeName(disk), Size: size, Type: p.Type, Format: string(cairn.FormatBlock), Protocol: string(cairn.ProtocolNBD),
+		Name: p.volumeName(disk), Size: size, Type: p.Type, Format: string(cairn.FormatBlock), Protocol: string(p.Protocol),
 	}
 }
 
@@ -154,14 +164,19 @@ func (p *Plugin) createDisk(ctx context.Context, size int64, sourceSnapshot stri
 	for _, note := range resp.GetNotes() {
 		p.Notef("%s: %s", p.Disk, note)
 	}
-	// Only an operator may exempt a volume from its project's schedule.
-	if when := resp.GetShare().GetBackupSchedule().GetWhen(); temporaryDisk.MatchString(p.Disk) && when != "" && when != cairn.Never {
+	if temporaryDisk.MatchString(p.Disk) && hasBackupSchedule(resp.GetShare()) {
 		p.Notef("%s: warning: is temporary, but its backups will never expire; put fleecing and saved memory on a storage without a backup schedule", p.Disk)
 	}
 	if err := wait(ctx, resp); err != nil {
 		return "", p.discard(ctx, resp.GetShare().GetId(), err)
 	}
 	return p.Disk, nil
+}
+
+// hasBackupSchedule is for warnings: only an operator may exempt a volume from a schedule.
+func hasBackupSchedule(volume *pb.Share) bool {
+	when := volume.GetBackupSchedule().GetWhen()
+	return when != "" && when != cairn.Never
 }
 
 // discard deletes a new volume that Proxmox will not learn of, and returns the cause.
