@@ -5,6 +5,7 @@ package localdisk
 import (
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +13,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/drivertest"
+	"github.com/cairn-storage/cairn/drivers/iscsi"
 	"github.com/cairn-storage/cairn/drivers/iscsi/iscsitest"
 	"github.com/cairn-storage/cairn/drivers/lio"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
@@ -99,6 +101,39 @@ func TestLabLimitAfterRestartWithReservation(t *testing.T) {
 	n.spec.Rate.Operations = 1000
 	n.export()
 	n.write(n.spec.Rules[0])
+}
+
+// TestLabLimitedVolumeRemembersFailedFlush has a disk that fails once.
+func TestLabLimitedVolumeRemembersFailedFlush(t *testing.T) {
+	n := newLimitedNode(t, "lio")
+	healthy := "0 8192 linear " + disktest.Run(t, "losetup", "--find", "--show", n.spec.Root) + " 0"
+	disktest.Run(t, "dmsetup", "create", "volume", "--table", healthy)
+	n.spec.Root, n.spec.SectorSize = "/dev/mapper/volume", 4096
+	n.export()
+	session, err := iscsitest.Connect(t, n.at, n.spec.Rules[0])
+	n.must(err)
+	for i, table := range []string{healthy, "0 8192 error", healthy} {
+		disktest.Run(t, "dmsetup", "load", "volume", "--table", table)
+		disktest.Run(t, "dmsetup", "resume", "--nolockfs", "volume")
+		status, err := session.Write(0, 4096, 'a')
+		if n.must(err); (status == iscsitest.StatusGood) != (i == 0) || (n.device.FlushFailure() == nil) != (i == 0) {
+			t.Errorf("write %d with FUA: status %#x, failure %v", i, status, n.device.FlushFailure())
+		}
+	}
+}
+
+// TestLabWriteSameIsNotLimitedForEachSector would take 34 minutes if it were.
+func TestLabWriteSameIsNotLimitedForEachSector(t *testing.T) {
+	n := newLimitedNode(t, "tgt")
+	n.spec.Rate.Operations = 1
+	n.export()
+	rule := n.spec.Rules[0]
+	chap := cairn.AttachmentCHAP(rule.ID, drivertest.VolumeSecret(rule.ID))
+	disktest.Run(t, "timeout", "120", "qemu-io", "--object", "secret,id=chap,data="+chap.Password, "-c", "write -z 0 1M", "--image-opts",
+		"driver=iscsi,transport=tcp,portal=127.0.0.1:3260,lun=1,password-secret=chap,user="+chap.User+",initiator-name="+rule.Initiator+",target="+iscsi.TargetsOf(n.spec.Share)[0])
+	if writes, err := strconv.Atoi(strings.Fields(disktest.Run(t, "cat", n.device.queuePath("../stat")))[4]); writes < 2048 {
+		t.Errorf("tgtd has written %d times, %v; want once for each sector", writes, err)
+	}
 }
 
 // TestLabRateLimit has a limit at which a second write waits for minutes, so it needs no clock.
