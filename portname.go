@@ -10,8 +10,9 @@ import (
 // The limits of a Fibre Channel host.
 const (
 	MaxHostPorts = 16
-	// MaxLUN is the highest number that needs no extended addressing, which hosts disagree about.
-	MaxLUN = 255
+	// MaxLUN is the highest number without the bits of an addressing method. A host that interprets
+	// those bits could take a higher number for a lower one.
+	MaxLUN = 16383
 )
 
 // ParsePortNames parses the names of Fibre Channel ports (WWPNs), which commas separate. It returns

@@ -29,30 +29,70 @@ func hasCommonPort(a, b string) bool {
 	return slices.ContainsFunc(strings.Split(a, ","), func(port string) bool { return strings.Contains(b, port) })
 }
 
-// assignLUN gives a new attachment a LUN that none of its ports has.
+// lunCounter counts the LUNs that the ports with one hash have had. Projects can name any port, so a
+// row for each port would have no bound. Ports that share a row only use up their LUNs faster.
+type lunCounter struct {
+	Slot  uint64 // the hash, or skippedLUNsSlot
+	Count uint64
+}
+
+const (
+	// skippedLUNsSlot follows the slots of ports. Its count is added to all of theirs.
+	skippedLUNsSlot = 1 << 16
+	// restoreLUNJump is more than a host usually attaches between two backups of the state.
+	restoreLUNJump = 1024
+)
+
+func (v *View) lunCount(slot uint64) uint64 {
+	if row := getRow(v.lunCounters, sortableNumberKey(slot)); row != nil {
+		return row.Count
+	}
+	return 0
+}
+
+// assignLUN gives a new attachment the next LUN that none of its ports has.
 //
-// The search starts at a number that derives from the attachment's ID. A host may have kept the
-// device of a detached volume, and the lowest free number would put the next volume behind it.
+// A host may have kept the disk of a detached volume. If another volume got that LUN, the old disk
+// would write to it, and neither side would notice. So a port's LUNs rise until all have been used.
 func (tx *Tx) assignLUN(to ruleTarget, rule *cairn.AccessRule) error {
 	if !to.share.Protocol.Traits().PortNames {
 		return nil
 	}
-	var isUsed [cairn.MaxLUN + 1]bool
+	isUsed := make(map[uint32]bool)
 	for share := range tx.Shares("") {
 		if !share.Protocol.Traits().PortNames {
 			continue
 		}
 		for other := range tx.RulesOf(share.ID, "") {
-			isUsed[other.LUN] = isUsed[other.LUN] || hasCommonPort(rule.Initiator, other.Initiator)
+			if hasCommonPort(rule.Initiator, other.Initiator) {
+				isUsed[other.LUN] = true
+			}
 		}
 	}
-	first := crc32.ChecksumIEEE([]byte(rule.ID)) % cairn.MaxLUN
-	for i := range uint32(cairn.MaxLUN) {
-		if rule.LUN = 1 + (first+i)%cairn.MaxLUN; !isUsed[rule.LUN] {
-			return nil
-		}
+	if len(isUsed) == cairn.MaxLUN {
+		return wrapf(cairn.ErrPrecondition, "%s: host %s has %d volumes over Fibre Channel, which is the limit; detach one first", to.ref(), rule.Who, cairn.MaxLUN)
 	}
-	return wrapf(cairn.ErrPrecondition, "%s: host %s has %d volumes over Fibre Channel, which is the limit; detach one first", to.ref(), rule.Who, cairn.MaxLUN)
+	var slots []uint64
+	var count uint64
+	for port := range strings.SplitSeq(rule.Initiator, ",") {
+		slot := uint64(crc32.ChecksumIEEE([]byte(port))) % skippedLUNsSlot
+		slots, count = append(slots, slot), max(count, tx.lunCount(slot))
+	}
+	skipped := tx.lunCount(skippedLUNsSlot)
+	for rule.LUN = 0; rule.LUN == 0 || isUsed[rule.LUN]; count++ {
+		rule.LUN = 1 + uint32((skipped+count)%cairn.MaxLUN)
+	}
+	for _, slot := range slots {
+		putRow(tx, tx.lunCounters, &lunCounter{slot, count})
+	}
+	return nil
+}
+
+// skipForgottenLUNs skips the LUNs that hosts may have got in a lost part of the log.
+func (tx *Tx) skipForgottenLUNs() {
+	if firstRow(scanRows(tx.lunCounters, "")) != nil {
+		putRow(tx, tx.lunCounters, &lunCounter{skippedLUNsSlot, tx.lunCount(skippedLUNsSlot) + restoreLUNJump})
+	}
 }
 
 // checkHostsCanPause returns an error if the share has a host that gets errors unless it is served

@@ -1,8 +1,6 @@
 package fsm
 
 import (
-	"fmt"
-	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
@@ -35,18 +33,43 @@ func TestFibreChannelRestrictions(t *testing.T) {
 	}
 }
 
-func TestPortHasEachLUNOnce(t *testing.T) {
-	var script strings.Builder
-	for i := range cairn.MaxLUN {
-		fmt.Fprintf(&script, "create-share w%d type=one format=block protocol=fc pool=n3/fc; report r-w%[1]d present; allow s-w%[1]d host h rw initiator=%s;", i, portA)
+func TestHostGetsUnusedLUN(t *testing.T) {
+	const (
+		volume   = "create-share w type=one format=block protocol=fc pool=n3/fc; report r-w present;"
+		attached = "allow s-z host h rw id=first initiator=" + portA + ";"
+		detached = attached + "deny first; report r-z present;"
+		attach   = "allow s-w host h rw initiator="
+	)
+	for _, test := range []struct {
+		name, script string
+		want         uint32
+	}{
+		{"second volume", attached + attach + portA, 2},
+		{"after a detach", detached + attach + portA, 2},
+		{"with a new port", detached + attach + portB + "," + portA, 2},
+		{"with fewer ports", "allow s-z host h rw initiator=" + portA + "," + portB + ";" + attach + portB, 2},
+		{"another host", attached + attach + portB, 1},
+		{"change of the level", attach + portA + ";allow s-w host h ro initiator=" + portA, 1},
+		{"after a loss of quorum", attached + "recover-quorum;" + attach + portB, 1 + restoreLUNJump},
+		{"first use after a loss of quorum", "recover-quorum;" + attach + portA, 1},
+		{"after a restore", attached + "restore-state n3; report r-w present;" + attach + portA, 2 + restoreLUNJump},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			if got := firstRow(expectLastCommand(t, fcSetup+volume+test.script, "").RulesOf("s-w", "")).LUN; got != test.want {
+				t.Errorf("got LUN %d, want %d", got, test.want)
+			}
+		})
 	}
-	v := expectLastCommand(t, fcSetup+script.String()+"allow s-z host other rw initiator="+portB+"; allow s-w0 host h ro initiator="+portA, "")
-	luns := make(map[uint32]bool)
-	for i := range cairn.MaxLUN {
-		luns[firstRow(v.RulesOf(cairn.ShareID(fmt.Sprint("s-w", i)), "")).LUN] = true
+}
+
+func TestLUNIsReusedOnlyAfterAllOthers(t *testing.T) {
+	v := expectLastCommand(t, fcSetup+"allow s-z host h rw initiator="+portA, "")
+	tx := newTx(v, Meta{}, new([]byte))
+	for i := range uint32(cairn.MaxLUN) {
+		// The attachment retains LUN 1.
+		rule, want := cairn.AccessRule{Initiator: portA}, 2+i%(cairn.MaxLUN-1)
+		if err := tx.assignLUN(ruleTarget{share: v.Share("s-z")}, &rule); err != nil || rule.LUN != want {
+			t.Fatalf("got LUN %d, %v; want %d", rule.LUN, err, want)
+		}
 	}
-	if len(luns) != cairn.MaxLUN || luns[0] {
-		t.Errorf("got the LUNs %v", luns)
-	}
-	expectLastCommand(t, fcSetup+script.String()+"allow s-z host h rw initiator="+portB+","+portA, "which is the limit")
 }

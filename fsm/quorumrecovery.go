@@ -40,6 +40,7 @@ func (c *RecoverQuorum) apply(tx *Tx) (string, error) {
 		}
 	}
 	tx.requestPoolSearches(func(id cairn.NodeID) bool { return slices.Contains(c.Lost, id) })
+	tx.skipForgottenLUNs()
 	// This comes last, because a node that goes down fails imports, which deletes their volumes.
 	for _, id := range c.Lost {
 		if _, err := (&SetNodeState{Node: id, State: cairn.NodeDown, Lost: true}).apply(tx); err != nil {

@@ -48,6 +48,7 @@ func (c *RestoreState) apply(tx *Tx) (string, error) {
 	}
 	tx.requestPoolSearches(func(cairn.NodeID) bool { return true })
 	tx.forgetKnownBackups()
+	tx.skipForgottenLUNs()
 	tx.emitEvent("cluster.restored", "", clusterRef(tx.Cluster()), self.Name, tx.meta.At-c.Taken)
 	return string(c.Node), nil
 }

@@ -52,6 +52,7 @@ const (
 	TableAlerts         Table = "alerts"
 	TableVolumeKeys     Table = "volumekeys"
 	TableMemberships    Table = "memberships"
+	TableLUNCounters    Table = "luncounters"
 
 	TableSegmentRanges    Table = "segmentranges"
 	TableSegments         Table = "segments"
@@ -80,6 +81,7 @@ type clusterTables struct {
 	repositories table[cairn.RepositoryState]
 	alerts       table[cairn.Alert]
 	volumeKeys   table[cairn.VolumeKey]
+	lunCounters  table[lunCounter]
 }
 
 // shareTables holds the tables of shares and their dependent rows.
@@ -200,6 +202,7 @@ func newView() *View {
 			repositories: newTable(TableRepositories, repositoryKey),
 			alerts:       newTable(TableAlerts, func(a *cairn.Alert) string { return a.Name }),
 			volumeKeys:   newVolumeKeyTable(),
+			lunCounters:  newTable(TableLUNCounters, func(c *lunCounter) string { return sortableNumberKey(c.Slot) }),
 		},
 		shareTables:   newShareTables(),
 		historyTables: newHistoryTables(),
@@ -395,7 +398,7 @@ func (v *View) tables() []*rawTable {
 		v.projects.raw, v.revocations.raw, v.tombstones.raw,
 		v.segmentRanges.raw, v.segments.raw, v.networks.raw, v.securityServices.raw, v.servers.raw,
 		v.mirrorSets.raw, v.unplaced.raw, v.addressRanges.raw, v.settings.raw, v.repositories.raw,
-		v.alerts.raw, v.memberships.raw, v.volumeKeys.raw,
+		v.alerts.raw, v.memberships.raw, v.volumeKeys.raw, v.lunCounters.raw,
 	}
 }
 
@@ -409,7 +412,7 @@ func (v *View) clone(mode cloneMode) *View {
 			cloneTable(v.types, mode), cloneTable(v.quotas, mode), cloneTable(v.limits, mode),
 			cloneTable(v.usage, mode), cloneTable(v.users, mode), cloneTable(v.tokens, mode), cloneTable(v.apiTokens, mode), cloneTable(v.grants, mode),
 			cloneTable(v.settings, mode), cloneTable(v.repositories, mode),
-			cloneTable(v.alerts, mode), cloneTable(v.volumeKeys, mode),
+			cloneTable(v.alerts, mode), cloneTable(v.volumeKeys, mode), cloneTable(v.lunCounters, mode),
 		},
 		shareTables: shareTables{
 			cloneTable(v.shares, mode), cloneTable(v.replicas, mode), cloneTable(v.snapshots, mode), cloneTable(v.instances, mode),
