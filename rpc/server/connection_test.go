@@ -44,10 +44,13 @@ func TestConnectionInfoUsesCinderNames(t *testing.T) {
 			"target_portals": ["10.0.0.1:3260"], "target_iqns": ["iqn.x:v1.ro"], "target_luns": [1],
 			"auth_method": "CHAP", "auth_username": "a1", "auth_password": "` + chap.Password + `",
 			"target_auth_username": "target-a1", "target_auth_password": "` + chap.TargetPassword + `"}}`},
+		{"fc", cairn.AccessRW, []cairn.ExportLocation{{URL: "fc://2000000000000001", Preferred: true}, {URL: "fc://2000000000000002"}}, "fc://2000000000000001/300", `{
+			"driver_volume_type": "fibre_channel", "data": {"volume_id": "v1", "access_mode": "rw", "discard": true, "target_discovered": true,
+			"target_wwn": ["2000000000000001", "2000000000000002"], "target_lun": 300, "initiator_wwn": ["2100000000000a01", "2100000000000b01"]}}`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			active := &cairn.Replica{Have: cairn.ReplicaHave{Locations: c.at}}
-			to := newConnection(&cairn.AccessRule{ID: "a1", Share: "v1", Level: c.level}, secret, active)
+			to := newConnection(&cairn.AccessRule{ID: "a1", Share: "v1", Level: c.level, Initiator: "2100000000000a01,2100000000000b01", LUN: 300}, secret, active)
 			protocol, _, _ := strings.Cut(c.name, ",")
 			urls, connection, err := to.render(cairn.Protocol(protocol))
 			if err != nil {
