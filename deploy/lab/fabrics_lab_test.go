@@ -104,10 +104,10 @@ func TestLabVolumeISER(t *testing.T) {
 	o.checkOSBrickData(o.runOSBrick("iSER"))
 }
 
-// TestLabVolumeFibreChannel uses volumes over FCoE.
+// TestLabVolumeFibreChannel uses volumes over FCoE, with the command line and with os-brick.
 func TestLabVolumeFibreChannel(t *testing.T) {
 	const target = "2000020000000f00"
-	startInitiator(t) // It loads the target's modules.
+	startInitiator(t) // os-brick asks for its name.
 	o := newFabricOperator(t, "")
 	var ports []netlab.FCPort
 	o.enableWhenReady("no port that can be a target", func() { ports = netlab.FCoE(t, 2) }, "fc", "ports="+target+",21:00:00:24:ff:31:4c:48")
@@ -115,7 +115,7 @@ func TestLabVolumeFibreChannel(t *testing.T) {
 	attach := func(volume string) (device string) {
 		url := strings.TrimSpace(o.runCLI("volume", "attach", volume, "--host", "web1", "--initiator", "0x"+host.Name))
 		assertContains(t, url, "fc://"+target+"/")
-		lun, err := strconv.ParseUint(path.Base(url), 10, 8)
+		lun, err := strconv.ParseUint(path.Base(url), 10, 16)
 		mustSucceed(t, err)
 		mustSucceed(t, local.Await(t.Context(), "the disk", func(context.Context) (bool, error) {
 			host.Scan(t, uint32(lun))
@@ -132,10 +132,10 @@ func TestLabVolumeFibreChannel(t *testing.T) {
 	o.expectRejection("neither --here nor --format", "volume", "attach", "db", "--here")
 	o.expectRejection("cannot copy images", "volume", "export", "db", filepath.Join(t.TempDir(), "db.raw"))
 
-	// An FCoE port rejects a host that joins the fabric before its first attachment.
-	o.runCLI("volume", "attach", "db", "--host", "web1", "--initiator", host.Name)
 	ports[0].Enable(t)
 	host.Enable(t)
+	host.AwaitRejection(t, ports[0])
+	host.AwaitTarget(t, ports[0])
 	device := attach("db")
 	files, server := o.writeThroughRestartAndExtension(device), o.cluster.Servers()[0]
 	files.writeFilesDuring("a clean restart", func() error {
@@ -146,16 +146,34 @@ func TestLabVolumeFibreChannel(t *testing.T) {
 	})
 	o.expectRejection("needs a pause", "snapshot", "create", "volume/db", "monday")
 	runCommand(t, "umount", files.dir)
-	o.runCLI("volume", "detach", "db", "--host", "web1")
-	if _, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "dd", Args: []string{"if=/dev/zero", "of=" + device, "bs=4k", "count=1", "oflag=direct"}}); err == nil {
-		t.Error("a detached host can write")
-	}
-	removeDisk(device)
 
-	o.runCLI("snapshot", "create", "volume/db", "monday")
-	o.runCLI("volume", "create", "copy", "--from", "db")
-	device = attach("copy")
+	mustSucceed(t, server.Kill())
+	ports[0].Reboot(t)
+	host.AwaitRejection(t, ports[0])
+	mustSucceed(t, o.cluster.Revive(t.Context(), server))
+	host.AwaitTarget(t, ports[0])
+	device = attach("db")
 	files.remountAndVerify(device)
 	runCommand(t, "umount", files.dir)
+
+	// The host keeps the disk of the detached volume.
+	o.runCLI("volume", "detach", "db", "--host", "web1")
+	o.runCLI("snapshot", "create", "volume/db", "monday")
+	o.runCLI("volume", "create", "copy", "--from", "db")
+	copied := attach("copy")
+	if _, err := tool.NewMachine().Run(t.Context(), tool.Cmd{Name: "dd", Args: []string{"if=/dev/zero", "of=" + device, "bs=4k", "count=1", "oflag=direct"}}); err == nil {
+		t.Error("the disk of a detached volume accepts a write")
+	}
+	files.remountAndVerify(copied)
+	runCommand(t, "umount", files.dir)
 	removeDisk(device)
+	removeDisk(copied)
+	o.runCLI("volume", "detach", "copy", "--host", "web1")
+
+	// udev gives a disk no link by path unless its adapter is real. os-brick takes "virtual" for the
+	// adapter's PCI address.
+	writeFile(t, "/run/udev/rules.d/60-fcoe.rules", `KERNEL=="sd*", ENV{DEVTYPE}=="disk", PROGRAM="/bin/sh -c 'id=$$(basename $$(readlink /sys%p/device)); `+
+		`echo $$(cat /sys/class/fc_transport/target$${id%%:*}/port_name)-lun-$${id##*:}'", SYMLINK+="disk/by-path/pci-virtual-fc-%c"`+"\n")
+	runCommand(t, "udevadm", "control", "--reload")
+	expectOSBrickData(t, attach(o.runOSBrick("FC")))
 }

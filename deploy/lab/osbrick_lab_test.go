@@ -67,9 +67,15 @@ func (o *operator) runOSBrick(protocol string) string {
 
 // checkOSBrickData reads what os-brick has written to a volume, and deletes the volume.
 func (o *operator) checkOSBrickData(volume string) {
+	expectOSBrickData(o.T, strings.TrimSpace(o.runCLI("volume", "attach", volume, "--here")))
+	o.runCLI("volume", "detach", volume, "--here")
+	o.runCLI("volume", "delete", volume, "--yes")
+}
+
+func expectOSBrickData(t *testing.T, device string) {
 	const gib = 1 << 30
-	t, data := o.T, osBrickData()
-	disk, err := os.Open(strings.TrimSpace(o.runCLI("volume", "attach", volume, "--here")))
+	data := osBrickData()
+	disk, err := os.Open(device)
 	mustSucceed(t, err)
 	for _, offset := range []int64{0, gib} {
 		got := make([]byte, len(data))
@@ -78,6 +84,4 @@ func (o *operator) checkOSBrickData(volume string) {
 		}
 	}
 	mustSucceed(t, disk.Close())
-	o.runCLI("volume", "detach", volume, "--here")
-	o.runCLI("volume", "delete", volume, "--yes")
 }

@@ -39,10 +39,12 @@ type VolumeHarness struct {
 	// Rate limits all volumes, and selects the clause of limits for a SCSI target. Such a target serves
 	// limited volumes in another way, so run the suite with and without it.
 	Rate cairn.Rate
+	// Rule replaces VolumeRule, for a protocol that has other names for hosts.
+	Rule func(host string, level cairn.AccessLevel) cairn.AccessRule
 }
 
 // Host is a client that uses a volume as a disk. If its session ends, it logs in again
-// automatically, and its I/O blocks until that succeeds.
+// automatically, and its I/O blocks until that succeeds. With Traits.PortNames, its I/O fails instead.
 type Host interface {
 	// Write fills a block with the given byte and flushes it.
 	Write(ctx context.Context, block int, with byte) error
@@ -120,11 +122,18 @@ func newVolumeCase(t *testing.T, h VolumeHarness) *volumeCase {
 	c := &volumeCase{T: t, h: h, ctx: ctx, guard: &fakeGuard{}}
 	c.spec = drivers.ExportSpec{
 		ID: drivers.ExportID{Replica: "0198c000-0000-7000-8000-0000000000a1"}, Share: "0198c000-0000-7000-8000-0000000000b1", Epoch: 4,
-		Size: volumeBlocks * VolumeBlock, Rate: h.Rate, Rules: []cairn.AccessRule{VolumeRule("web1", cairn.AccessRW)},
+		Size: volumeBlocks * VolumeBlock, Rate: h.Rate, Rules: []cairn.AccessRule{c.newRule("web1", cairn.AccessRW)},
 	}
 	c.spec.Root = c.createDiskFile("disk", volumeBlocks)
 	c.e = h.New(t, c.guard)
 	return c
+}
+
+func (c *volumeCase) newRule(host string, level cairn.AccessLevel) cairn.AccessRule {
+	if c.h.Rule != nil {
+		return c.h.Rule(host, level)
+	}
+	return VolumeRule(host, level)
 }
 
 func (c *volumeCase) createDiskFile(name string, blocks int64) string {
@@ -226,13 +235,15 @@ func (c *volumeCase) testAttachedHostReadsAndWrites() {
 }
 
 func (c *volumeCase) testUnauthorizedLoginsAreRejected() {
-	mine, other := c.spec.Rules[0], VolumeRule("web2", cairn.AccessRW)
+	mine, other := c.spec.Rules[0], c.newRule("web2", cairn.AccessRW)
 	at := c.mustExport(c.spec)
 	secret := VolumeSecret(mine.ID)
 	foreign := mine
 	foreign.Initiator = other.Initiator
-	c.expectLoginRejected("a host with a wrong secret", at, mine, secret+"x")
-	c.expectLoginRejected("a host without a secret", at, mine, "")
+	if !c.h.Protocol.Traits().PortNames { // Ports have no secrets.
+		c.expectLoginRejected("a host with a wrong secret", at, mine, secret+"x")
+		c.expectLoginRejected("a host without a secret", at, mine, "")
+	}
 	c.expectLoginRejected("a host that is not attached", at, other, VolumeSecret(other.ID))
 	if c.h.Protocol.Traits().Initiators || c.h.Protocol == "" {
 		c.expectLoginRejected("another initiator with the secret", at, foreign, secret)
@@ -243,7 +254,7 @@ func (c *volumeCase) testUnauthorizedLoginsAreRejected() {
 }
 
 func (c *volumeCase) testExportReplacesRules() {
-	one, two := c.spec.Rules[0], VolumeRule("web2", cairn.AccessRW)
+	one, two := c.spec.Rules[0], c.newRule("web2", cairn.AccessRW)
 	host := c.mustLogin(c.mustExport(c.spec), one)
 	c.spec.Rules = append(c.spec.Rules, two)
 	second := c.mustLogin(c.mustExport(c.spec), two)
@@ -258,7 +269,7 @@ func (c *volumeCase) testExportReplacesRules() {
 }
 
 func (c *volumeCase) testReadOnlyHostCannotWrite() {
-	reader := VolumeRule("web2", cairn.AccessRO)
+	reader := c.newRule("web2", cairn.AccessRO)
 	c.spec.Rules = append(c.spec.Rules, reader)
 	at := c.mustExport(c.spec)
 	c.expectWrite(c.mustLogin(at, c.spec.Rules[0]), 1, 'a')
@@ -298,7 +309,7 @@ func (c *volumeCase) testVolumeGrowsWhileAttached() {
 func (c *volumeCase) testSnapshotAndVolumeExportsCoexist() {
 	snap := c.spec
 	snap.ID.Snapshot, snap.ReadOnly, snap.Size = "0198c000-0000-7000-8000-0000000000c1", true, 0
-	snap.Rules = []cairn.AccessRule{VolumeRule("web2", cairn.AccessRO)}
+	snap.Rules = []cairn.AccessRule{c.newRule("web2", cairn.AccessRO)}
 	snap.Root = c.createDiskFile("snapshot", volumeBlocks/2)
 	live, frozen := c.mustExport(c.spec), c.mustExport(snap)
 	c.expectWrite(c.mustLogin(live, c.spec.Rules[0]), 1, 'a')
@@ -314,7 +325,7 @@ func (c *volumeCase) testSnapshotAndVolumeExportsCoexist() {
 func (c *volumeCase) testExportsAreListedInOrder() {
 	other := c.spec
 	other.ID.Replica, other.Share, other.Root = "0198c000-0000-7000-8000-0000000000a0", "0198c000-0000-7000-8000-0000000000b0", c.createDiskFile("other", volumeBlocks)
-	other.Rules = []cairn.AccessRule{VolumeRule("web2", cairn.AccessRW)}
+	other.Rules = []cairn.AccessRule{c.newRule("web2", cairn.AccessRW)}
 	c.mustExport(c.spec)
 	c.mustExport(other)
 	if list, err := c.e.Exports(c.ctx); err != nil || !reflect.DeepEqual(list, []drivers.ExportSpec{other, c.spec}) {
@@ -347,7 +358,7 @@ func (c *volumeCase) testUnexportDisconnectsHosts() {
 func (c *volumeCase) testExportChecksPermission() {
 	at := c.mustExport(c.spec)
 	more := c.spec
-	more.Rules = append(slices.Clone(c.spec.Rules), VolumeRule("web2", cairn.AccessRW))
+	more.Rules = append(slices.Clone(c.spec.Rules), c.newRule("web2", cairn.AccessRW))
 	for _, cause := range []error{cairn.ErrStale, cairn.ErrUnavailable} {
 		c.guard.setError(cause)
 		if _, err := c.e.Export(c.ctx, more); !errors.Is(err, cause) {
@@ -408,9 +419,15 @@ func (c *volumeCase) testHostContinuesAfterUnexport() {
 	c.expectWrite(host, 1, 'a')
 	c.must(c.e.Unexport(c.ctx, c.spec.ID))
 	written := make(chan error, 1)
-	go func() { written <- host.Write(c.ctx, 2, 'b') }()
+	write := func() { written <- host.Write(c.ctx, 2, 'b') }
+	canWait := !c.h.Protocol.Traits().PortNames
+	if canWait {
+		go write()
+	}
 	c.spec.Epoch++
-	c.mustExport(c.spec)
+	if c.mustExport(c.spec); !canWait {
+		write()
+	}
 	c.must(<-written)
 	c.expectOnDisk(2, 'b')
 	c.expectRead(host, 1, 'a')
@@ -440,6 +457,13 @@ func (c *volumeCase) testQuiesceBlocksWrites() {
 	host := c.mustLogin(c.mustExport(c.spec), c.spec.Rules[0])
 	c.expectWrite(host, 1, 'a')
 	resume, err := quiescer.Quiesce(c.ctx, c.spec.ID)
+	if c.h.Protocol.Traits().PortNames { // The host would get errors.
+		if !errors.Is(err, cairn.ErrNotSupported) {
+			c.Errorf("Quiesce() = %v, want cairn.ErrNotSupported", err)
+		}
+		c.expectWrite(host, 2, 'b')
+		return
+	}
 	c.must(err)
 	written := make(chan error, 1)
 	go func() { written <- host.Write(c.ctx, 2, 'b') }()

@@ -29,6 +29,8 @@ type FibreChannel struct {
 	// kernel creates the disks and accesses configfs. It has no targets of its own.
 	kernel *Server
 	ports  []Port
+	// stopAdmitting is nil until StartAdmitting is called.
+	stopAdmitting func()
 }
 
 var _ iscsi.Pauser = (*FibreChannel)(nil)
@@ -38,7 +40,7 @@ func NewFibreChannel(ports []Port, files Files, logger *slog.Logger) (*FibreChan
 	if files == nil {
 		files = defaultFiles
 	}
-	f := &FibreChannel{&Server{config: Config{Logger: logger}, files: files, hbaSuffix: fcHBASuffix}, ports}
+	f := &FibreChannel{kernel: &Server{config: Config{Logger: logger}, files: files, hbaSuffix: fcHBASuffix}, ports: ports}
 	for _, port := range ports {
 		if err := f.kernel.enablePort(port); err != nil {
 			return nil, fmt.Errorf("port %s: %w", port.Name, err)

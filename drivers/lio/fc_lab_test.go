@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -16,30 +17,166 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/deploy/lab/netlab"
 	"github.com/cairn-storage/cairn/drivers"
+	"github.com/cairn-storage/cairn/drivers/drivertest"
 	"github.com/cairn-storage/cairn/drivers/iscsi"
 )
 
-// startFibreChannel returns the exporter of a new process.
-func startFibreChannel(t *testing.T, files Files, names ...string) (*iscsi.Exporter, error) {
-	var ports []Port
-	for _, name := range names {
-		ports = append(ports, Port{name, fabricFCoE})
-	}
+// startFibreChannel returns the exporter of a new process. With the real configfs, it admits hosts.
+func startFibreChannel(t *testing.T, files Files, guard drivers.Guard, port string) (*iscsi.Exporter, error) {
 	logger := slog.New(slog.NewTextHandler(t.Output(), nil))
-	server, err := NewFibreChannel(ports, files, logger)
+	server, err := NewFibreChannel([]Port{{port, fabricFCoE}}, files, logger)
 	if err != nil {
 		return nil, err
 	}
 	targets, err := server.Recover(t.Context())
-	e := iscsi.NewExporter(iscsi.Config{Server: server, Fabric: iscsi.FibreChannel{Ports: names}, Guard: allowAllGuard{}, Logger: logger})
+	e := iscsi.NewExporter(iscsi.Config{Server: server, Fabric: iscsi.FibreChannel{Ports: []string{port}}, Guard: guard, Logger: logger})
 	for _, target := range targets {
 		e.Adopt(target)
+	}
+	if files == nil {
+		server.StartAdmitting()
+		t.Cleanup(func() { _ = e.Close() }) // It cannot fail.
 	}
 	return e, err
 }
 
 func newFCRule(port string, lun uint32, level cairn.AccessLevel) cairn.AccessRule {
 	return cairn.AccessRule{Kind: cairn.AccessHost, Initiator: port, LUN: lun, Level: level}
+}
+
+// TestLabFibreChannelConformance runs the exporter conformance suite over FCoE, with the kernel as
+// the initiator.
+func TestLabFibreChannelConformance(t *testing.T) {
+	spec, ports := newVolume(t), netlab.FCoE(t, 3)
+	hosts, luns := map[string]netlab.FCPort{"web1": ports[1], "web2": ports[2]}, map[string]uint32{"web1": 1, "web2": 256}
+	newRule := func(host string, level cairn.AccessLevel) cairn.AccessRule {
+		rule := drivertest.VolumeRule(host, level)
+		rule.Initiator, rule.LUN = hosts[host].Name, luns[host]
+		return rule
+	}
+	newExporter := func(t *testing.T, guard drivers.Guard) drivers.Exporter {
+		e, err := startFibreChannel(t, nil, guard, ports[0].Name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() {
+			specs, err := e.Exports(t.Context())
+			for _, spec := range specs {
+				err = errors.Join(err, e.Unexport(context.WithoutCancel(t.Context()), spec.ID))
+			}
+			if err != nil {
+				t.Error(err)
+			}
+			mustRunShell(t, "for disk in /sys/class/scsi_disk/*/device/delete; do [ ! -e $disk ] || echo 1 >$disk; done")
+		})
+		return e
+	}
+	// A port logs in once for all volumes, so the suite's login is a scan.
+	login := func(t *testing.T, _ cairn.ExportLocation, as cairn.AccessRule, _ string) (drivertest.Host, error) {
+		port := ports[slices.IndexFunc(ports, func(p netlab.FCPort) bool { return p.Name == as.Initiator })]
+		port.Scan(t, as.LUN)
+		if found, _ := filepath.Glob(strings.TrimSuffix(port.DiskPattern(as.LUN), "/block/*")); len(found) == 0 {
+			return nil, errors.New("the scan found no disk")
+		}
+		// A disk that the host has retained may no longer respond, or have another size.
+		if _, err := runShell(t, `until [ -e %s ]; do sleep 0.1; done; cd -P %[1]s/device
+			udevadm settle; disk=/dev/$(ls block); sg_turs $disk || sg_turs $disk && echo 1 >rescan`, port.DiskPattern(as.LUN)); err != nil {
+			return nil, err
+		}
+		return awaitDisk(t, port.DiskPattern(as.LUN), func() {}), nil
+	}
+	if !t.Run("the ports log in", func(t *testing.T) {
+		spec.Rules = []cairn.AccessRule{newRule("web1", cairn.AccessRW), newRule("web2", cairn.AccessRW)}
+		if _, err := newExporter(t, allowAllGuard{}).Export(t.Context(), spec); err != nil {
+			t.Fatal(err)
+		}
+		for _, port := range ports {
+			port.Enable(t)
+		}
+		for name, port := range hosts {
+			awaitDisk(t, port.DiskPattern(luns[name]), func() {})
+		}
+	}) {
+		return
+	}
+	drivertest.VolumeExporterConformance(t, drivertest.VolumeHarness{New: newExporter, Login: login, Rule: newRule, Protocol: cairn.ProtocolFC, Patience: 5 * time.Minute})
+}
+
+// TestLabFCoEAdmitsRejectedHosts lets two hosts join the fabric before their first attachments, while
+// a third one writes. Then the node reboots. The port with the higher name starts a login, so the
+// node's is between theirs.
+func TestLabFCoEAdmitsRejectedHosts(t *testing.T) {
+	spec, ports := newVolume(t), netlab.FCoE(t, 4)
+	node, writer, late := ports[1], ports[3], []netlab.FCPort{ports[0], ports[2]}
+	e, err := startFibreChannel(t, nil, allowAllGuard{}, node.Name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	spec.Rules = nil
+	attach := func(host netlab.FCPort) {
+		spec.Rules = append(spec.Rules, newFCRule(host.Name, 1, cairn.AccessRW))
+		if _, err := e.Export(t.Context(), spec); err != nil {
+			t.Fatal(err)
+		}
+	}
+	attach(writer)
+	for _, port := range ports {
+		port.Enable(t)
+	}
+	disk := awaitDisk(t, writer.DiskPattern(1), func() {})
+	write := func() {
+		ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+		defer cancel()
+		if err := disk.Write(ctx, 1, 'a'); err != nil {
+			t.Fatalf("write of another host: %v", err)
+		}
+	}
+	for _, host := range late {
+		host.AwaitRejection(t, node)
+	}
+	// One host is attached while it is rejected, and the other when it has been admitted.
+	attach(late[0])
+	awaitDisk(t, late[0].DiskPattern(1), write)
+	late[1].AwaitTarget(t, node)
+	attach(late[1])
+	late[1].Scan(t, 1)
+	if _, err := awaitDisk(t, late[1].DiskPattern(1), write).Read(t.Context(), 1, 'a'); err != nil {
+		t.Error(err)
+	}
+
+	// The end of either timeout makes a host abandon a login. multipathd sets the shorter one.
+	mustRunShell(t, "udevadm settle")
+	for _, host := range late {
+		mustRunShell(t, "echo 5 | tee $(realpath %s)/../../../../fc_remote_ports/*/fast_io_fail_tmo", host.DiskPattern(1))
+	}
+	if err := e.Close(); err != nil {
+		t.Fatal(err)
+	}
+	node.Reboot(t)
+	hosts := append(late, writer)
+	for _, host := range hosts {
+		host.AwaitRejection(t, node)
+	}
+	if e, err = startFibreChannel(t, nil, allowAllGuard{}, node.Name); err == nil {
+		_, err = e.Export(t.Context(), spec)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	// Another process completes the admission.
+	mustRunShell(t, "until nft list ruleset | grep -q expires; do sleep 1; done")
+	if err = e.Close(); err == nil {
+		_, err = startFibreChannel(t, nil, allowAllGuard{}, node.Name)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, host := range hosts {
+		host.AwaitTarget(t, node)
+		if _, err := awaitDisk(t, host.DiskPattern(1), func() {}).Read(t.Context(), 1, 'a'); err != nil {
+			t.Errorf("after a reboot: %v", err)
+		}
+	}
 }
 
 // TestLabFibreChannelAccess checks which of two kernel initiators can use a volume over FCoE, while
@@ -57,7 +194,7 @@ func TestLabFibreChannelAccess(t *testing.T) {
 	// Suspending this device keeps a request in progress.
 	mustRunShell(t, `dmsetup create volume --table "0 131072 linear $(losetup -f --show %s) 0"`, spec.Root)
 	spec.Root = "/dev/mapper/volume"
-	e, err := startFibreChannel(t, nil, ports[0].Name)
+	e, err := startFibreChannel(t, nil, allowAllGuard{}, ports[0].Name)
 	must(err)
 	export := func(rules ...cairn.AccessRule) error {
 		spec.Rules = rules
@@ -65,7 +202,8 @@ func TestLabFibreChannelAccess(t *testing.T) {
 		return err
 	}
 	restart := func() {
-		e, err = startFibreChannel(t, nil, ports[0].Name)
+		must(e.Close())
+		e, err = startFibreChannel(t, nil, allowAllGuard{}, ports[0].Name)
 		must(err)
 	}
 	findDisk := func(port netlab.FCPort, lun uint32) kernelDisk {
@@ -82,12 +220,12 @@ func TestLabFibreChannelAccess(t *testing.T) {
 			t.Errorf("%s: a host without a rule can read or write", d)
 		}
 	}
-	writer, reader := newFCRule(ports[1].Name, 7, cairn.AccessRW), newFCRule(ports[2].Name, 255, cairn.AccessRO)
+	writer, reader := newFCRule(ports[1].Name, 7, cairn.AccessRW), newFCRule(ports[2].Name, cairn.MaxLUN, cairn.AccessRO)
 	must(export(writer, reader))
 	for _, port := range ports {
 		port.Enable(t)
 	}
-	one, two := findDisk(ports[1], 7), findDisk(ports[2], 255)
+	one, two := findDisk(ports[1], 7), findDisk(ports[2], cairn.MaxLUN)
 	must(errors.Join(one.Write(ctx, 1, 'a'), tryWrite(one)))
 	_, err = two.Read(ctx, 1, 'a')
 	must(err)
@@ -156,14 +294,14 @@ func TestLabFibreChannelRecoversIfStoppedAtAnyCall(t *testing.T) {
 	}
 	acls := fmt.Sprintf("%s/%s/acls/", root, Port{port, fabricFCoE}.group())
 	for call, isComplete := 1, false; !isComplete; call++ {
-		e, err := startFibreChannel(t, &crashingFiles{Files: root, failFrom: call}, port)
+		e, err := startFibreChannel(t, &crashingFiles{Files: root, failFrom: call}, allowAllGuard{}, port)
 		for _, rules := range [][]cairn.AccessRule{{newFCRule(one, 1, cairn.AccessRW), newFCRule(two, 2, cairn.AccessRO)}, nil} {
 			if err == nil {
 				err = export(e, rules...)
 			}
 		}
 		isComplete = err == nil
-		if e, err = startFibreChannel(t, nil, port); err == nil {
+		if e, err = startFibreChannel(t, root, allowAllGuard{}, port); err == nil {
 			err = export(e, newFCRule(two, 2, cairn.AccessRO))
 		}
 		if err != nil {

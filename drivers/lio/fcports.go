@@ -1,6 +1,7 @@
 package lio
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -25,6 +26,8 @@ type Port struct {
 
 func (p Port) group() string { return p.fabric + "/" + withColons(p.Name) + "/tpgt_1" }
 
+func (p Port) acl(host string) string { return p.group() + "/acls/" + withColons(host) }
+
 func withColons(name string) string {
 	var pairs []string
 	for pair := range slices.Chunk([]byte(name), 2) {
@@ -36,45 +39,73 @@ func withColons(name string) string {
 // FindPorts returns the ports that can be targets, sorted by name. sys is the root of sysfs.
 //
 // It omits QLogic's ports in their default mode, in which a target would replace the initiator and
-// disconnect this machine's own disks.
+// disconnect this machine's own disks. It also omits FCoE ports behind a Fibre Channel forwarder,
+// which cannot make a rejected host log in again.
 func FindPorts(sys fs.FS) ([]Port, error) {
-	read := func(name string) (string, error) {
-		text, err := fs.ReadFile(sys, name)
-		return strings.ToLower(strings.TrimSpace(string(text))), err
+	var ports []Port
+	controllers, err := findControllers(sys)
+	if err != nil {
+		return nil, err
 	}
-	mode, err := read("module/qla2xxx/parameters/qlini_mode")
+	for _, c := range controllers {
+		ports = append(ports, c.Port)
+	}
+	mode, err := readSysfs(sys, "module/qla2xxx/parameters/qlini_mode")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	patterns := map[string]string{fabricFCoE: "class/fc_host/host*/port_name"}
-	if mode == "disabled" || mode == "dual" {
-		patterns[fabricQLogic] = "bus/pci/drivers/qla2xxx/*/host*/fc_host/host*/port_name"
-	}
-	var ports []Port
-	for fabric, pattern := range patterns {
-		files, err := fs.Glob(sys, pattern)
-		if err != nil {
-			return nil, err
-		}
-		for _, file := range files {
-			// Some drivers have no symbolic name.
-			driver, err := read(path.Dir(file) + "/symbolic_name")
-			if err != nil && !errors.Is(err, fs.ErrNotExist) {
-				return nil, err
-			}
-			if fabric == fabricFCoE && !strings.HasPrefix(driver, "fcoe ") {
-				continue
-			}
-			text, err := read(file)
+	if mode = strings.ToLower(mode); mode == "disabled" || mode == "dual" {
+		for _, dir := range glob(sys, "bus/pci/drivers/qla2xxx/*/host*/fc_host/host*") {
+			name, err := readPortName(sys, dir)
 			if err != nil {
 				return nil, err
 			}
-			// The kernel omits leading zeros.
-			ports = append(ports, Port{Name: fmt.Sprintf("%016s", strings.TrimPrefix(text, "0x")), fabric: fabric})
+			ports = append(ports, Port{name, fabricQLogic})
 		}
 	}
 	slices.SortFunc(ports, func(a, b Port) int { return strings.Compare(a.Name, b.Name) })
 	return ports, nil
+}
+
+// controller is a port of the module fcoe in the mode VN2VN.
+type controller struct {
+	Port
+	dir    string // directory of its SCSI host in sysfs
+	device string // network interface
+}
+
+func findControllers(sys fs.FS) (controllers []controller, _ error) {
+	for _, dir := range glob(sys, "bus/fcoe/devices/ctlr_*/host*") {
+		host := dir + "/fc_host/" + path.Base(dir)
+		mode, modeErr := readSysfs(sys, path.Dir(dir)+"/mode")
+		driver, driverErr := readSysfs(sys, host+"/symbolic_name")
+		name, nameErr := readPortName(sys, host)
+		if err := cmp.Or(modeErr, driverErr, nameErr); errors.Is(err, fs.ErrNotExist) {
+			continue // The port is being created or removed.
+		} else if err != nil {
+			return nil, err
+		}
+		if driver, device, _ := strings.Cut(driver, " over "); mode == "VN2VN" && strings.HasPrefix(driver, "fcoe ") {
+			controllers = append(controllers, controller{Port{name, fabricFCoE}, dir, device})
+		}
+	}
+	return controllers, nil
+}
+
+func glob(sys fs.FS, pattern string) []string {
+	names, _ := fs.Glob(sys, pattern) // Only an invalid pattern is an error.
+	return names
+}
+
+func readSysfs(sys fs.FS, name string) (string, error) {
+	text, err := fs.ReadFile(sys, name)
+	return strings.TrimSpace(string(text)), err
+}
+
+func readPortName(sys fs.FS, dir string) (string, error) {
+	text, err := readSysfs(sys, dir+"/port_name")
+	// The kernel omits leading zeros.
+	return fmt.Sprintf("%016s", strings.TrimPrefix(text, "0x")), err
 }
 
 // enablePort makes a port a target, at which hosts see only the LUNs of their ACLs.

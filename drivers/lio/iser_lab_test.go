@@ -80,7 +80,7 @@ func awaitDisk(t *testing.T, pattern string, scan func()) kernelDisk {
 	t.Helper()
 	poll := time.NewTicker(200 * time.Millisecond)
 	defer poll.Stop()
-	for deadline := time.Now().Add(2 * time.Minute); time.Now().Before(deadline); <-poll.C {
+	for deadline := time.Now().Add(4 * time.Minute); time.Now().Before(deadline); <-poll.C {
 		scan()
 		if found, _ := filepath.Glob(pattern); len(found) > 0 {
 			disk := kernelDisk("/dev/" + filepath.Base(found[0]))

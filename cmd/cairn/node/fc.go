@@ -42,7 +42,7 @@ func (c *FCConfig) checkForCluster(Config) error {
 func (*FCConfig) droppedValue(*cairn.Setting) string { return "" }
 
 func (*FCConfig) footprint(Config) footprint {
-	return footprint{modules: []string{"target_core_mod", "target_core_file", "target_core_iblock", "tcm_fc", "tcm_qla2xxx"}}
+	return footprint{modules: []string{"target_core_mod", "target_core_file", "target_core_iblock", "tcm_fc", "tcm_qla2xxx", "nf_tables"}}
 }
 
 // findPorts returns the ports of this machine that the section selects.
@@ -56,7 +56,7 @@ func (c *FCConfig) findPorts() ([]lio.Port, error) {
 	case err != nil:
 		return nil, fmt.Errorf("ports of this machine: %w", err)
 	case len(ports) == 0:
-		return nil, fmt.Errorf("this machine has no port that can be a target; it needs FCoE, or a QLogic adapter with the module option qlini_mode=disabled: %w", cairn.ErrNotSupported)
+		return nil, fmt.Errorf("this machine has no port that can be a target; it needs FCoE in the mode VN2VN, or a QLogic adapter with the module option qlini_mode=disabled: %w", cairn.ErrNotSupported)
 	}
 	first := ports[0].Name
 	if ports = slices.DeleteFunc(ports, func(p lio.Port) bool { return names != nil && !slices.Contains(names, p.Name) }); len(ports) == 0 {
@@ -98,5 +98,6 @@ func (c *FCConfig) newExporter(ctx context.Context, n *Node) (*iscsi.Exporter, e
 	for _, target := range targets {
 		exporter.Adopt(target)
 	}
+	server.StartAdmitting()
 	return exporter, nil
 }

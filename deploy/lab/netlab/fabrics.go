@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // SoftRoCE creates an RDMA adapter and returns its address. Its targets and hosts must share the
@@ -51,6 +52,48 @@ func FCoE(t testing.TB, count int) (ports []FCPort) {
 
 // Enable makes the port log in to the others.
 func (p FCPort) Enable(t testing.TB) { writeToKernel(t, p.controller+"/enabled", "1") }
+
+// Reboot does to the only target of this machine what a reboot does: its port leaves the fabric
+// without a logout, and returns without being a target.
+func (p FCPort) Reboot(t testing.TB) {
+	t.Helper()
+	writeToKernel(t, p.controller+"/enabled", "0")
+	runOnHost(t, "sh", "-ec", `nft flush ruleset; cd /sys/kernel/config/target; group=$(echo fc/*/tpgt_1)
+		rm $group/acls/*/lun_*/disk $group/lun/*/disk
+		rmdir $group/acls/*/lun_* $group/acls/* $group/lun/* $group ${group%/*} core/fileio_*/*/ core/fileio_*`)
+	p.Enable(t)
+}
+
+// AwaitRejection waits until the port has logged in to another one that is not its target.
+func (p FCPort) AwaitRejection(t testing.TB, to FCPort) {
+	t.Helper()
+	p.awaitRemotePort(t, to, func(roles, _ string) bool { return !strings.Contains(roles, "Target") })
+}
+
+// AwaitTarget waits until the port can scan another one for LUNs.
+func (p FCPort) AwaitTarget(t testing.TB, to FCPort) {
+	t.Helper()
+	p.awaitRemotePort(t, to, func(roles, targetID string) bool { return strings.Contains(roles, "Target") && targetID != "-1" })
+}
+
+func (p FCPort) awaitRemotePort(t testing.TB, to FCPort, match func(roles, targetID string) bool) {
+	t.Helper()
+	poll := time.NewTicker(time.Second)
+	defer poll.Stop()
+	for deadline := time.Now().Add(4 * time.Minute); time.Now().Before(deadline); <-poll.C {
+		dirs, _ := filepath.Glob("/sys/class/fc_remote_ports/rport-" + p.host + ":*") // The pattern is valid.
+		for _, dir := range dirs {
+			read := func(name string) string {
+				text, _ := os.ReadFile(dir + "/" + name) // Remote ports come and go.
+				return strings.TrimSpace(string(text))
+			}
+			if read("port_name") == "0x"+to.Name && read("port_state") == "Online" && match(read("roles"), read("scsi_target_id")) {
+				return
+			}
+		}
+	}
+	t.Fatalf("port %s: has not logged in to %s as expected", p.Name, to.Name)
+}
 
 // Scan makes the port look for a LUN at all targets.
 func (p FCPort) Scan(t testing.TB, lun uint32) {

@@ -69,7 +69,9 @@ reservation = {'volume_uuid': volume, 'instance_uuid': str(uuid.uuid4())}
 attachment_path = '/attachments/' + cinder('POST', '/attachments', {'attachment': reservation})['attachment']['id']
 host = connector.get_connector_properties(None, '127.0.0.1', multipath=False, enforce_multipath=False)
 info = cinder('PUT', attachment_path, {'attachment': {'connector': host}})['attachment']['connection_info']
-assert info['driver_volume_type'] == {'iSCSI': 'iscsi', 'iSER': 'iser', 'NVMe-oF': 'nvmeof'}[protocol], info
+assert info['driver_volume_type'] == {'iSCSI': 'iscsi', 'iSER': 'iser', 'FC': 'fibre_channel', 'NVMe-oF': 'nvmeof'}[protocol], info
+if protocol == 'FC':
+    assert info['initiator_target_map'] == {port: info['target_wwn'] for port in host['wwpns']}, info
 transport = 'iser' if protocol == 'iSER' else 'default'  # Nova's volume driver chooses it.
 brick = connector.InitiatorConnector.factory(info['driver_volume_type'], None, device_scan_attempts=5, transport=transport)
 device = brick.connect_volume(info)
@@ -91,7 +93,7 @@ cinder('DELETE', attachment_path)
 await_volume('available', 2)
 try:
     brick.connect_volume(info)
-except exception.VolumeDeviceNotFound:
+except (exception.VolumeDeviceNotFound, exception.NoFibreChannelVolumeDeviceFound):
     print(volume)
 else:
     sys.exit('the host can still connect after the deletion of its attachment')
