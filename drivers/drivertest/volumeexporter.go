@@ -425,7 +425,8 @@ func (c *volumeCase) testHostContinuesAfterUnexport() {
 		go write()
 	}
 	c.spec.Epoch++
-	if c.mustExport(c.spec); !canWait {
+	if at := c.mustExport(c.spec); !canWait {
+		host = c.mustLogin(at, c.spec.Rules[0]) // Linux may have set the size of the failing disk to 0.
 		write()
 	}
 	c.must(<-written)

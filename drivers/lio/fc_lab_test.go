@@ -80,7 +80,8 @@ func TestLabFibreChannelConformance(t *testing.T) {
 		}
 		// A disk that the host has retained may no longer respond, or have another size.
 		if _, err := runShell(t, `until [ -e %s ]; do sleep 0.1; done; cd -P %[1]s/device
-			udevadm settle; disk=/dev/$(ls block); sg_turs $disk || sg_turs $disk && echo 1 >rescan`, port.DiskPattern(as.LUN)); err != nil {
+			udevadm settle; disk=/dev/$(ls block); sg_turs $disk
+			sg_raw --readonly -r 512 -o /dev/null $disk 28 00 00 00 00 00 00 00 01 00 && echo 1 >rescan`, port.DiskPattern(as.LUN)); err != nil {
 			return nil, err
 		}
 		return awaitDisk(t, port.DiskPattern(as.LUN), func() {}), nil
