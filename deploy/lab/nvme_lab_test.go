@@ -155,6 +155,13 @@ func TestLabNVMeCommands(t *testing.T) {
 	if h.awaitLivePaths(0); h.address == "" { // Such a kernel also stops reconnecting after a rejection.
 		h.await("the removal of the device", func() bool { _, err := os.Stat(device); return errors.Is(err, os.ErrNotExist) })
 	}
+
+	// The printed commands remove the paths that still reconnect, which would hide the new disk.
+	runCommand(t, "sh", "-ec", h.runCLI("volume", "attach", "db", "--host", "guest", "--initiator", labHostNQN, "--address", h.address, "--timeout", "5m"))
+	h.await("the next disk", func() bool {
+		return exec.CommandContext(t.Context(), "timeout", "--signal=KILL", "30", "cmp", "--bytes=8M", device, "/dev/zero").Run() == nil
+	})
+	h.awaitPaths(1)
 }
 
 // TestLabNVMeFailover writes to a file system while Linux's multipath follows a mirrored volume.

@@ -40,7 +40,12 @@ func (kernelNVMe) Abort(ctx context.Context, volume cairn.ShareID) error {
 }
 
 func nvmeCommands(to *pb.ConnectionData, quote func(string) string) (string, error) {
-	lines := []string{"modprobe nvme_tcp"}
+	// The path of an earlier attachment to a node that is down is never rejected. It keeps the old disk
+	// alive, and the kernel then ignores the new one, which has the same ID.
+	ofVolume := cairn.SubsystemNQN(cairn.ShareID(to.GetVolumeId()), "")
+	lines := []string{"modprobe nvme_tcp", fmt.Sprintf(
+		`for c in /sys/class/nvme/*; do grep -qsF %s $c/subsysnqn && ! grep -qxF %s $c/subsysnqn && ! grep -qx live $c/state && nvme disconnect --device ${c##*/}; done; true`,
+		quote(ofVolume), quote(to.GetTargetNqn()))}
 	for _, portal := range to.GetTargetPortals() {
 		address, port, err := net.SplitHostPort(portal)
 		if err != nil {

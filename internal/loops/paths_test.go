@@ -47,6 +47,9 @@ func TestPathCheck(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runWithFixture(t, func(f *fixture) {
 				f.attachMultipathHost()
+				f.offline.Store(true) // A node has no lease at its start, which must not delay the report.
+				f.expectConditionsAfter(reportInterval)
+				f.offline.Store(false)
 				for _, p := range phases {
 					words := strings.Fields(p.connected)
 					PathCheck{Node: "n1", Tracker: f.tracker, View: f.View, ListPaths: func(_ context.Context, node cairn.NodeID) (map[cairn.RuleID]bool, error) {

@@ -135,8 +135,8 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 			continue
 		}
 		// Delay reporting a failure that began while the node had no leader, because nearly every
-		// loop fails then. Actors retry within a minute after an election.
-		if !isConclusive(id.Loop) && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < r.slow(time.Minute)+r.scaleTimeout(grace) {
+		// loop fails then.
+		if !isConclusive(id.Loop) && since.Before(r.offline.Add(r.scaleTimeout(callTimeout))) && now.Sub(r.offline) < r.recoveryTime(id.Loop) {
 			continue
 		}
 		owner := r.resourceDependingOnLoop(view, id)
@@ -156,6 +156,14 @@ func (r *Reporter) unreportedFailures(view *fsm.View, now time.Time) (rows []cai
 		rows = append(rows, row)
 	}
 	return rows
+}
+
+// recoveryTime returns how soon a loop succeeds again after an election. Actors retry within a minute.
+func (r *Reporter) recoveryTime(loop cairn.Loop) time.Duration {
+	if loop == cairn.LoopPath {
+		return pathGrace
+	}
+	return r.slow(time.Minute) + r.scaleTimeout(grace)
 }
 
 // isConclusive reports whether a loop records only failures that it has confirmed.
