@@ -34,7 +34,11 @@ func startFibreChannel(t *testing.T, files Files, guard drivers.Guard, port stri
 		e.Adopt(target)
 	}
 	if files == nil {
-		server.StartAdmitting()
+		server.StartAdmitting(func(err error) {
+			if err != nil {
+				t.Log(err)
+			}
+		})
 		t.Cleanup(func() { _ = e.Close() }) // It cannot fail.
 	}
 	return e, err

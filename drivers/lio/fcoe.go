@@ -39,7 +39,8 @@ type remotePort struct {
 }
 
 // StartAdmitting makes the hosts that an FCoE port has rejected log in again, until Close is called.
-func (f *FibreChannel) StartAdmitting() {
+// It passes the result of each round to report.
+func (f *FibreChannel) StartAdmitting(report func(error)) {
 	if !slices.ContainsFunc(f.ports, func(p Port) bool { return p.fabric == fabricFCoE }) {
 		return
 	}
@@ -51,11 +52,12 @@ func (f *FibreChannel) StartAdmitting() {
 		defer ticker.Stop()
 		var due map[remotePort]time.Time
 		var err error
-		for logged := ""; ctx.Err() == nil; {
-			if due, err = f.admitHosts(os.DirFS("/sys"), due); err != nil && err.Error() != logged {
-				f.kernel.config.Logger.Error("cannot admit hosts at an FCoE port, so they may not see their volumes", "error", err)
+		defer report(nil)
+		for ctx.Err() == nil {
+			if due, err = f.admitHosts(os.DirFS("/sys"), due); err != nil {
+				err = fmt.Errorf("FCoE hosts may not see their volumes: %w", err)
 			}
-			logged = fmt.Sprint(err)
+			report(err)
 			select {
 			case <-ctx.Done():
 			case <-ticker.C:
