@@ -78,7 +78,7 @@ func prepareLink(ctx context.Context, id string, isForGuest bool) error {
 		err = files.WriteFile(rulePath(id), []byte(rule), 0o644)
 	}
 	if err == nil {
-		if _, err = tool.NewMachine().Run(ctx, tool.Cmd{Name: "udevadm", Args: []string{"control", "--reload"}}); err != nil {
+		if err = reloadRules(ctx); err != nil {
 			err = errors.Join(err, removeFile(rulePath(id))) // The next attempt must reload, too.
 		}
 	}
@@ -86,6 +86,17 @@ func prepareLink(ctx context.Context, id string, isForGuest bool) error {
 		return fmt.Errorf("udev rule: %w", err)
 	}
 	return nil
+}
+
+// reloadRules repeats the request with growing timeouts. In systemd 257, a worker that starts
+// meanwhile inherits the connection, and udevadm then waits in vain for its end.
+func reloadRules(ctx context.Context) (err error) {
+	for _, timeout := range []string{"4", "8", "16", "32"} {
+		if _, err = tool.NewMachine().Run(ctx, tool.Cmd{Name: "udevadm", Args: []string{"control", "--timeout", timeout, "--reload"}}); err == nil || ctx.Err() != nil {
+			break
+		}
+	}
+	return err
 }
 
 // createLink does not wait for udev, which may be slow or missing.
