@@ -183,5 +183,12 @@ func (tx *Tx) updatePortals(old, requested *cairn.AccessRule) *cairn.AccessRule 
 	row := *old
 	row.Portals = portals
 	putRow(tx, tx.rules, &row)
+	// A path that was missing stays so until its node sees the host, or finds it switched off.
+	id := cairn.LoopID{Loop: cairn.LoopPath, Instance: string(row.ID)}
+	for _, node := range tx.portalNodes(tx.Share(row.Share)) {
+		if len(old.Portals) > 0 && !slices.Contains(old.Portals, node.Portal) && slices.Contains(portals, node.Portal) {
+			putRow(tx, tx.failures, &cairn.LoopFailure{Node: node.ID, ID: id, Owner: string(row.Share), Message: "the host has not connected yet", Since: tx.meta.At})
+		}
+	}
 	return &row
 }

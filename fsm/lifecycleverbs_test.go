@@ -76,7 +76,7 @@ var lifecycleVerbs = map[string]func(*story, *args) Command{
 		}}}
 	},
 	"loop-recovers": func(_ *story, a *args) Command {
-		return &ReportLoops{Node: cairn.NodeID(a.positionalArg(0)), Recovered: []cairn.LoopID{{Loop: cairn.Loop(a.positionalArg(1))}}}
+		return &ReportLoops{Node: cairn.NodeID(a.positionalArg(0)), Recovered: []cairn.LoopID{{Loop: cairn.Loop(a.positionalArg(1)), Instance: a.takeValue("instance", "")}}}
 	},
 	"replace-ca": func(_ *story, a *args) Command {
 		return &ReplaceAuthority{a.positionalArg(0), parseNodeIDs(a.takeValue("nodes", ""))}

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -227,9 +228,20 @@ func TestLabNVMeFailover(t *testing.T) {
 		}
 		return errors.Join(err, awaitWrite())
 	})
-	if log := runCommand(t, "dmesg"); strings.Contains(log, "I/O error") {
+	if log := runCommand(t, "dmesg"); slices.ContainsFunc(strings.Split(log, "\n"), isVisibleIOError) {
 		t.Errorf("the kernel reports errors:\n%s", log)
 	}
+}
+
+// isVisibleIOError reports whether a line of the kernel's log has an error that programs can see.
+// Linux does not repeat a readahead on another path, but reads that data when it is needed.
+func isVisibleIOError(line string) bool {
+	const readAhead = 1 << 19 // REQ_RAHEAD
+	var flags uint32
+	if _, rest, isRead := strings.Cut(line, "(READ) flags "); isRead {
+		_, _ = fmt.Sscanf(rest, "0x%x", &flags) // Without flags, the error counts.
+	}
+	return strings.Contains(line, "I/O error") && flags&readAhead == 0
 }
 
 func (s *lan) serverWithoutReplica() *local.Server {
