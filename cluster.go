@@ -32,6 +32,9 @@ type Cluster struct {
 	Lock ClusterLock `json:",omitzero" since:"11"`
 	// MaxLock replaces DefaultMaxLock, unless it is 0.
 	MaxLock time.Duration `json:",omitempty" since:"11"`
+	// RejectsFaultyNFS42 keeps nodes from offering NFS 4.2 with a Ganesha that returns wrong data over
+	// it. It is false in a cluster of release 0.5.0 or earlier, whose mounts may be using that version.
+	RejectsFaultyNFS42 bool `json:",omitempty" since:"11"`
 }
 
 // StateBackups describes how the cluster saves its state in a repository.

@@ -153,7 +153,7 @@ func (n *Node) initCluster(ctx context.Context) error {
 	cluster := n.View().Cluster()
 	if cluster == nil && n.identity.Founder != nil {
 		row := n.identity.Cluster
-		row.MinPasswordLength = cairn.DefaultMinPasswordLength
+		row.MinPasswordLength, row.RejectsFaultyNFS42 = cairn.DefaultMinPasswordLength, true
 		row.Clock.At = n.config.Now().UnixNano()
 		// failpoint: founding
 		_, err := n.applyLocally(ctx, &fsm.InitCluster{Cluster: row, Admin: *n.identity.Founder})

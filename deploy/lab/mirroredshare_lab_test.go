@@ -30,7 +30,7 @@ func TestLabMirroredNFS(t *testing.T) {
 	s := newMirroredShare(t, 2)
 	s.startOnDirPools(ganeshaConfig)
 	s.create("nfs")
-	holder, rival := s.startClient(s.mountNFS(0, "4.2"), "db"), s.startClient(s.mountNFS(1, "4.1"), "db")
+	holder, rival := s.startClient(s.mountNFS(0, "4"), "db"), s.startClient(s.mountNFS(1, "4.1"), "db")
 	holder.expect("lock held", "ok")
 	want := ""
 	s.killEachNode([]*shareClient{holder, rival}, func(node string) {

@@ -113,7 +113,7 @@ func (c *tenant) tryMount(protocol, host, id string, options ...string) (*client
 	if err != nil {
 		return nil, err
 	}
-	args := []string{"-t", "nfs", host + ":/srv/cairn/" + id, dir, "-o", "vers=4.2,soft,timeo=300,retrans=3,retry=0,noac,lookupcache=none"}
+	args := []string{"-t", "nfs", host + ":/srv/cairn/" + id, dir, "-o", "vers=4,soft,timeo=300,retrans=3,retry=0,noac,lookupcache=none"}
 	if protocol == "smb" {
 		args = []string{"-t", "cifs", "//" + host + "/" + id, dir, "-o", c.login + ",cache=none,actimeo=0"}
 	}

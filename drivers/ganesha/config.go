@@ -52,7 +52,7 @@ LOG { Default_Log_Level = EVENT; COMPONENTS { EXPORT = %s; CLIENTID = DEBUG; } }
 NFS_CORE_PARAM { Protocols = 4; NFS_Port = %d; Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; Allow_Set_Io_Flusher_Fail = true; %s}
 NFS_KRB5 { %s }
 NFSv4 {
-	Minor_Versions = 0, 1, 2;
+	Minor_Versions = %s;
 	Grace_Period = %d;
 	Lease_Lifetime = %d;
 	RecoveryBackend = fs;
@@ -60,7 +60,7 @@ NFSv4 {
 	Only_Numeric_Owners = true;
 %s}
 EXPORT_DEFAULTS { Access_Type = NONE; %s Protocols = 4; Transports = TCP; Squash = %s; }
-`, level, c.listenPort(), monitoring, security.renderKerberos(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), recoveryDir, identity,
+`, level, c.listenPort(), monitoring, security.renderKerberos(), c.minorVersions(), wholeSeconds(c.Grace), wholeSeconds(c.leaseTime()), recoveryDir, identity,
 		security.renderDefaults(), c.Squash)
 	out.WriteString(security.renderLookups())
 	claims := countClaims(r)
@@ -101,6 +101,13 @@ func (c Config) renderExport(out *bytes.Buffer, name string, entry record.Entry,
 	out.WriteString(clients)
 	out.WriteString("}\n")
 	return nil
+}
+
+func (c Config) minorVersions() string {
+	if c.OmitsV42 != nil && c.OmitsV42() {
+		return "0, 1"
+	}
+	return "0, 1, 2"
 }
 
 // leaseTime returns how long a client keeps its locks without a renewal. An idle client notices a

@@ -65,6 +65,9 @@ type Config struct {
 	// Subvolumes declares that the btrfs subvolumes are mounted, so Ganesha finds them even if it
 	// was built without libbtrfsutil.
 	Subvolumes bool
+	// OmitsV42, if not nil, reports whether to offer only NFS 4.0 and 4.1. Its result at the start of
+	// Ganesha applies.
+	OmitsV42 func() bool
 	// Dedicated is set for a server that has one share, and moves with it.
 	Dedicated *Dedicated
 	Guard     drivers.Guard

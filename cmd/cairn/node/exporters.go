@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"log/slog"
 	"net"
 	"net/netip"
 	"path/filepath"
@@ -88,14 +87,14 @@ func parseServiceAddresses(section string, texts []string, advertised string) ([
 }
 
 // openNFS creates the configured NFS exporter.
-func openNFS(config Config, self cairn.NodeID, guard drivers.Guard, logger *slog.Logger) (drivers.Exporter, error) {
+func (n *Node) openNFS(config Config) (drivers.Exporter, error) {
 	c := config.NFS
 	if c.Server == NFSKernel {
 		settings, err := c.kernelNFSConfig(config)
 		if err != nil {
 			return nil, err
 		}
-		settings.Guard, settings.Logger, settings.Runner = guard, logger, tool.NewMachine()
+		settings.Guard, settings.Logger, settings.Runner = n.guard, n.logger, tool.NewMachine()
 		exporter, err := nfs.New(settings)
 		return exporter, prefixError("nfs", err)
 	}
@@ -103,8 +102,8 @@ func openNFS(config Config, self cairn.NodeID, guard drivers.Guard, logger *slog
 	if err != nil {
 		return nil, err
 	}
-	settings.Guard, settings.Logger = guard, logger
-	exporter, err := dedicated.New(settings, filepath.Join(dedicatedNFSRoot, string(self)))
+	settings.Guard, settings.Logger, settings.OmitsV42 = n.guard, n.logger, n.omitsNFS42
+	exporter, err := dedicated.New(settings, filepath.Join(dedicatedNFSRoot, string(n.member.Identity().Node)))
 	return exporter, prefixError("nfs", err)
 }
 

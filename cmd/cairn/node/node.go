@@ -57,24 +57,25 @@ const closeTimeout = 5 * time.Second
 // Node is a running server. Open and Serve start its components. Serve stops them in this order:
 // the listeners, the actors, then the cluster member.
 type Node struct {
-	config       Config
-	logger       *slog.Logger
-	core         *assembly.Node // member, guard, runtime, actor, waker, failover and free are its parts
-	member       *cluster.Node
-	pools        nodepools.Manager
-	guard        drivers.Guard
-	runtime      *actors.Runtime
-	actor        *replica.Actor
-	waker        *wake.Dispatcher
-	traces       *tracing.Tracer
-	loops        loops.Tracker
-	shareServers *shareserver.Actor
-	sandboxes    *sandbox.Host                  // runs share servers
-	domain       *nodedomain.Membership         // of the node's own Samba; nil without [smb.domain]
-	samba        atomic.Pointer[samba.Exporter] // the node's own; nil until SMB is enabled
-	mounter      *volumefs.Mounter
-	connections  *connections.Tracker
-	neighbors    rawnet.Neighbors
+	config         Config
+	logger         *slog.Logger
+	core           *assembly.Node // member, guard, runtime, actor, waker, failover and free are its parts
+	member         *cluster.Node
+	pools          nodepools.Manager
+	guard          drivers.Guard
+	runtime        *actors.Runtime
+	actor          *replica.Actor
+	waker          *wake.Dispatcher
+	traces         *tracing.Tracer
+	loops          loops.Tracker
+	ganeshaVersion atomic.Pointer[string] // nil until omitsNFS42 has read it
+	shareServers   *shareserver.Actor
+	sandboxes      *sandbox.Host                  // runs share servers
+	domain         *nodedomain.Membership         // of the node's own Samba; nil without [smb.domain]
+	samba          atomic.Pointer[samba.Exporter] // the node's own; nil until SMB is enabled
+	mounter        *volumefs.Mounter
+	connections    *connections.Tracker
+	neighbors      rawnet.Neighbors
 	gauges
 	gateway      *gateway.Gateway
 	console      *console.Console

@@ -140,7 +140,7 @@ func (n *Node) openClusterProtocol(ctx context.Context, row *cairn.Setting) (*pr
 func (n *Node) openProtocol(ctx context.Context, protocol cairn.Protocol, config Config) (*protocolServer, error) {
 	switch protocol {
 	case cairn.ProtocolNFS:
-		exporter, err := openNFS(config, n.member.Identity().Node, n.guard, n.logger)
+		exporter, err := n.openNFS(config)
 		if err != nil {
 			return nil, err
 		}

@@ -61,7 +61,7 @@ func (n *Node) openSandboxHost(config *shareserver.Config) error {
 		return err
 	}
 	settings.Cluster, settings.Account, settings.Used = string(id.Cluster.ID), smbAccountFunc(id.ClusterKey), n.usedBytes
-	settings.Warn = n.loops.RecordResult
+	settings.Warn, settings.OmitsV42 = n.loops.RecordResult, n.omitsNFS42
 	settings.Lease, settings.Logger = n.member.LeaseLeft, admission.NewRateLimitedLogger(n.logger, "share servers")
 	if n.sandboxes, err = sandbox.NewHost(settings); err != nil {
 		return err

@@ -87,6 +87,7 @@ type settings struct {
 	NFS       *NFS
 	SMB       *SMB
 	Debug     bool
+	OmitsV42  bool
 }
 
 type closingExporter interface {
@@ -160,7 +161,7 @@ func (c *child) start(_ context.Context, s settings) (any, error) {
 		n := ganesha.DefaultConfig()
 		n.Root, n.Squash, n.Grace = cmp.Or(s.NFS.Root, n.Root), cmp.Or(s.NFS.Squash, n.Squash), cmp.Or(s.NFS.Grace, n.Grace)
 		n.StateDir, n.ServiceAddresses, n.Guard, n.Logger = filepath.Join(stateDir, "ganesha"), addresses, acceptAll{}, c.logger
-		n.IgnoreSize = s.NFS.IgnoreSize
+		n.IgnoreSize, n.OmitsV42 = s.NFS.IgnoreSize, func() bool { return s.OmitsV42 }
 		c.nfs = n
 		err = errors.Join(err, c.openExporter(cairn.ProtocolNFS))
 	}

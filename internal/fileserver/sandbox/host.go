@@ -43,6 +43,8 @@ type Config struct {
 	Cluster string
 	Account func(cairn.AccessRule) (samba.Account, error)
 	Used    func(drivers.ExportID) int64
+	// OmitsV42 has the same meaning as in ganesha.Config.
+	OmitsV42 func() bool
 	// Warn, if set, receives why a loop inside a server fails, and nil when it no longer does.
 	Warn   func(cairn.LoopID, error)
 	Lease  fence.Lease

@@ -175,7 +175,7 @@ func (s *Sandbox) startChild(ctx context.Context) error {
 	handle, openErr := netns.GetFromPid(s.process.Pid())
 	config := s.host.config
 	request := settings{Hostname: s.spec.Hostname, Addresses: s.spec.Addresses, Cluster: config.Cluster, NFS: s.nfs, SMB: s.smb,
-		Debug: s.logger.Enabled(ctx, slog.LevelDebug)}
+		Debug: s.logger.Enabled(ctx, slog.LevelDebug), OmitsV42: s.nfs != nil && !s.nfs.Kernel && config.OmitsV42 != nil && config.OmitsV42()}
 	if err = errors.Join(s.call(ctx, "start", request, nil), openErr); err != nil {
 		_ = handle.Close()
 		return err
