@@ -98,6 +98,8 @@ func (c *FCConfig) newExporter(ctx context.Context, n *Node) (*iscsi.Exporter, e
 	for _, target := range targets {
 		exporter.Adopt(target)
 	}
-	server.StartAdmitting(func(err error) { n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopConnections, Instance: "fcoe"}, err) })
+	server.StartAdmitting(func(err error) {
+		n.loops.RecordResult(cairn.LoopID{Loop: cairn.LoopConnections, Instance: "fcoe"}, err)
+	})
 	return exporter, nil
 }
