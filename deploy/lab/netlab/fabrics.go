@@ -80,6 +80,7 @@ func (p FCPort) awaitRemotePort(t testing.TB, to FCPort, match func(roles, targe
 	t.Helper()
 	poll := time.NewTicker(time.Second)
 	defer poll.Stop()
+	var last string
 	for deadline := time.Now().Add(4 * time.Minute); time.Now().Before(deadline); <-poll.C {
 		dirs, _ := filepath.Glob("/sys/class/fc_remote_ports/rport-" + p.host + ":*") // The pattern is valid.
 		for _, dir := range dirs {
@@ -87,12 +88,17 @@ func (p FCPort) awaitRemotePort(t testing.TB, to FCPort, match func(roles, targe
 				text, _ := os.ReadFile(dir + "/" + name) // Remote ports come and go.
 				return strings.TrimSpace(string(text))
 			}
-			if read("port_name") == "0x"+to.Name && read("port_state") == "Online" && match(read("roles"), read("scsi_target_id")) {
+			if read("port_name") != "0x"+to.Name {
+				continue
+			}
+			state, roles, targetID := read("port_state"), read("roles"), read("scsi_target_id")
+			if state == "Online" && match(roles, targetID) {
 				return
 			}
+			last = fmt.Sprintf("%s, %s, target %s", state, roles, targetID)
 		}
 	}
-	t.Fatalf("port %s: has not logged in to %s as expected", p.Name, to.Name)
+	t.Fatalf("port %s: has not logged in to %s as expected; it last saw %q", p.Name, to.Name, last)
 }
 
 // Scan makes the port look for a LUN at all targets.
