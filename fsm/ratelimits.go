@@ -32,7 +32,7 @@ func (f *Fit) rateLimitMismatch(_ *cairn.Node, p *cairn.Pool) string {
 	if !f.Protocol.Traits().ExportsWholeDevice || !hasServerRateLimit(f.Type) || slices.Contains(p.Capabilities, cairn.CapLocalDisk) {
 		return ""
 	}
-	return "its node cannot limit operations or bytes per second over " + string(f.Protocol) + "; it needs the kernel module nbd, and CONFIG_INET_DIAG_DESTROY"
+	return "its node cannot limit operations or bytes per second over " + string(f.Protocol) + "; it needs the kernel module nbd, and CONFIG_INET_DIAG_DESTROY, unless the type has consumer=front-end"
 }
 
 // checkRateLimit rejects a type whose limits would harm the share's clients, or those of other shares.

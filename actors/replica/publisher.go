@@ -27,7 +27,7 @@ func newPublisher(s *subject) *publisher {
 func (p *publisher) applyExportStep(ctx context.Context, s Step) error {
 	table := p.exportTables()[p.want.Share.Protocol]
 	if table == nil {
-		return fmt.Errorf("this node does not serve %s; cairn protocol list shows why: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
+		return fmt.Errorf("this node does not serve %s; the state of that protocol on the node has the cause: %w", p.want.Share.Protocol, cairn.ErrNotSupported)
 	}
 	opener, opens := p.pool().(drivers.SnapshotOpener)
 	opens = opens && s.Snapshot != "" && !p.want.Share.IsOnVolume
