@@ -457,7 +457,7 @@ func (r *run) close(ctx context.Context) error {
 
 func (r *run) computeVerdicts() {
 	r.result.History.Takeovers = extractTakeovers(r.result.Final.Streams, r.traffic.Shares(), r.result.History.Acks)
-	r.result.Verdicts = validate.All(r.result.History, r.result.Final, r.Limits)
+	r.result.Verdicts = validate.All(withFailedSnapshots(r.result.History, r.result.Final.Streams), r.result.Final, r.Limits)
 	r.result.Verdicts = append(r.result.Verdicts, r.checkSynchronousVolume()...)
 	r.result.Verdicts = append(r.result.Verdicts, r.checkMirroredShare()...)
 	answers := validate.Verdict{Check: "answers", Looked: len(r.result.History.Operations)}
