@@ -41,6 +41,8 @@ type Config struct {
 type Exporter struct {
 	config Config
 	calls  calls.Calls // serializes the operations on each disk
+	// stopChecking is nil until StartChecking is called.
+	stopChecking func()
 
 	mu     sync.Mutex
 	served map[drivers.ExportID]*export
@@ -78,6 +80,9 @@ func NewExporter(config Config) *Exporter {
 
 // Close stops serving the volumes with a Device, and closes the Server if it implements io.Closer.
 func (e *Exporter) Close() error {
+	if e.stopChecking != nil {
+		e.stopChecking()
+	}
 	err := e.unexportDevices()
 	if closer, ok := e.config.Server.(io.Closer); ok {
 		return errors.Join(err, closer.Close())

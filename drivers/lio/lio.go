@@ -56,8 +56,9 @@ type Server struct {
 }
 
 var (
-	_ iscsi.Server = (*Server)(nil)
-	_ iscsi.Pauser = (*Server)(nil)
+	_ iscsi.Server    = (*Server)(nil)
+	_ iscsi.Pauser    = (*Server)(nil)
+	_ iscsi.Inspector = (*Server)(nil)
 )
 
 // hbaSuffix is the number of the HBAs that hold Cairn's disks. It avoids clashes with other tools,
@@ -205,6 +206,15 @@ func (s *Server) Pause(_ context.Context, name string) error {
 		return nil
 	}
 	return err
+}
+
+// IsOpen implements iscsi.Inspector.
+func (s *Server) IsOpen(name string) (bool, error) {
+	enabled, err := s.readAttr(portalGroupPath(name) + "/enable")
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return enabled == "1", err
 }
 
 func portalGroupPath(target string) string { return "iscsi/" + target + "/tpgt_1" }

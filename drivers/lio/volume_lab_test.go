@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"os"
 	"testing"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
@@ -58,5 +59,43 @@ func TestLabSectorSize(t *testing.T) {
 				t.Errorf("sector size %d on device sectors of %d: hosts see %d, want %d", spec.SectorSize, device, got.SectorSize, want)
 			}
 		}
+	}
+}
+
+// TestLabRestoresTargetThatAnotherProgramChanged plays the actor, which exports a volume again if
+// it is listed without its rules.
+func TestLabRestoresTargetThatAnotherProgramChanged(t *testing.T) {
+	spec, e, changed := newVolume(t), newExporter(t, allowAllGuard{}), make(chan struct{}, 1)
+	e.StartChecking(func() { changed <- struct{}{} })
+	t.Cleanup(func() { _ = e.Close() }) // Only the end of the checks matters.
+	export := func() {
+		locations, err := e.Export(t.Context(), spec)
+		if err != nil {
+			t.Fatal(err)
+		}
+		session, err := iscsitest.Connect(t, locations[0], spec.Rules[0])
+		if err == nil {
+			_, err = session.Capacity()
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	export()
+	for name, change := range map[string]string{
+		"disabled": "echo 0 >enable",
+		"cleared": `rm acls/*/lun_1/disk lun/lun_1/disk; rmdir acls/*/lun_1 acls/* lun/lun_1 np/*
+			cd ../../..; rmdir iscsi/iqn.*/tpgt_1 iscsi/iqn.* core/fileio_*/*/`,
+	} {
+		mustRunShell(t, "cd %s/iscsi/iqn.*/tpgt_1; %s", root, change)
+		select {
+		case <-changed:
+		case <-time.After(2 * time.Minute):
+			t.Fatalf("%s: the exporter has not noticed the change", name)
+		}
+		if specs, err := e.Exports(t.Context()); err != nil || len(specs) != 1 || specs[0].Rules != nil {
+			t.Fatalf("%s: Exports() = %v, %v; want the volume without rules", name, specs, err)
+		}
+		export()
 	}
 }

@@ -224,6 +224,7 @@ func (n *Node) openISCSI(ctx context.Context, config Config) (*protocolServer, e
 	if err != nil {
 		return nil, errors.Join(err, exporter.Close())
 	}
+	exporter.StartChecking(func() { n.actor.InvalidateExports(cairn.ProtocolISCSI) })
 	return &protocolServer{protocol: cairn.ProtocolISCSI, gate: gate, hasLocalDisks: localdisk.CheckSupported(ctx) == nil, exporter: struct {
 		*fence.FencedExporter
 		drivers.Quiescer

@@ -139,7 +139,9 @@ func (c *ISERConfig) newExporter(ctx context.Context, n *Node) (*iscsi.Exporter,
 		return nil, errors.Join(err, server.Close())
 	}
 	createReservationDir(n.logger)
-	return iscsi.NewExporter(iscsi.Config{
+	exporter := iscsi.NewExporter(iscsi.Config{
 		Server: server, Fabric: iscsi.ISER{}, Portals: portals, Secrets: n.attachmentSecrets(), Guard: n.guard, Logger: n.logger,
-	}), nil
+	})
+	exporter.StartChecking(func() { n.actor.InvalidateExports(cairn.ProtocolISER) })
+	return exporter, nil
 }
