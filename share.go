@@ -109,8 +109,8 @@ type Share struct {
 	// AutoFailoverSince is when a retype gave the share automatic failover, or 0. Until then, clients
 	// could write without a quorum.
 	AutoFailoverSince int64 `json:",omitempty" since:"10"`
-	// IsDisplaced is set if a fault, a drain or a clean stop has moved the role of a synchronous volume.
-	// Any other promotion clears it.
+	// IsDisplaced is set if a fault, a drain or a clean stop has moved the role of a synchronous volume,
+	// or of a mirrored share with manual failover. Any other promotion clears it.
 	IsDisplaced bool `json:",omitempty" since:"11"`
 	// DefersSyncs is set for DurableOnFlush.
 	DefersSyncs bool `json:",omitempty" since:"11"`

@@ -38,6 +38,20 @@ func (v *View) CheckCanLeaveNode(s *cairn.Share) error {
 	return wrapf(cairn.ErrPrecondition, "%s: host %s cannot follow it to another node, because it was attached without a service address; detach it first", s.Ref(), hosts[0])
 }
 
+// FormerPrimary returns the replica of a displaced share that has handed its role over, and when it
+// did. It returns nil if a host has been attached since, which uses the new primary.
+func (v *View) FormerPrimary(s *cairn.Share) (_ *cairn.Replica, at int64) {
+	if !s.IsDisplaced || len(s.RoleFailures) == 0 {
+		return nil, 0
+	}
+	last := s.RoleFailures[len(s.RoleFailures)-1]
+	isNewer := func(rule *cairn.AccessRule) bool { return rule.CreatedAt > last.At }
+	if last.Kind != cairn.RoleHandedOver || last.Replica == s.Active || s.IsVolume() && slices.ContainsFunc(slices.Collect(v.RulesOf(s.ID, "")), isNewer) {
+		return nil, 0
+	}
+	return v.Replica(last.Replica), last.At
+}
+
 // checkHostsCanFollow returns an error if serving the share from that node would disconnect a host.
 func (v *View) checkHostsCanFollow(s *cairn.Share, to cairn.NodeID) error {
 	if !v.hasVersion(VolumeUseVersion) || v.Replica(s.Active).Node == to {
@@ -45,6 +59,9 @@ func (v *View) checkHostsCanFollow(s *cairn.Share, to cairn.NodeID) error {
 	}
 	if node := v.Node(to); s.Protocol.Traits().Multipath && v.HostWithoutPath(s.ID, node) != "" {
 		return wrapf(cairn.ErrPrecondition, "%s: host %s has no path to node %s; attach it again, and connect all its portals first", s.Ref(), v.HostWithoutPath(s.ID, node), node.Name)
+	}
+	if former, _ := v.FormerPrimary(s); former != nil && former.Node == to {
+		return nil // The hosts still wait there.
 	}
 	return v.CheckCanLeaveNode(s)
 }

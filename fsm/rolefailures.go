@@ -28,8 +28,9 @@ func (tx *Tx) recordRoleFailure(id cairn.ShareID, replica cairn.ReplicaID, kind 
 // displaced, and the leader rebalances their roles without a request.
 const DisplacementVersion = 11
 
+// canBeDisplaced omits the file shares that the leader never returns.
 func (v *View) canBeDisplaced(s *cairn.Share) bool {
-	return v.hasVersion(DisplacementVersion) && s.IsVolume() && v.MirrorSet(s.ID) != nil
+	return v.hasVersion(DisplacementVersion) && v.MirrorSet(s.ID) != nil && (s.IsVolume() || v.Type(s.Type).Failover != cairn.FailoverAuto)
 }
 
 func (tx *Tx) setDisplaced(id cairn.ShareID, isDisplaced bool) {

@@ -194,6 +194,28 @@ func TestMirroredNFSShare(t *testing.T) {
 	})
 }
 
+// TestShareReturnsToItsClients restarts the primary of a share without a service address. A mirror
+// takes over, because it has better data, but clients know only the address of the old node.
+func TestShareReturnsToItsClients(t *testing.T) {
+	t.Parallel()
+	withVolumeShares(t, 3, func(c *volumeShareCluster) {
+		c.mustRun(nil, "type", "create", "manual", "--spec", "replication_type=sync")
+		s := c.create("team", "share", "create", "team", "--size", "400MiB", "--type", "manual", "--replicas", "3", "--proto", "nfs")
+		s.state.awaitReplicasInSync(3)
+		file, err := c.mount(s.location, "writer").Open(c.ctx, "file")
+		c.mustSucceed(err)
+		c.mustSucceed(file.WriteAt(c.ctx, []byte("written"), 0))
+		old := s.state.activeServer()
+		c.mustSucceed(old.Kill())
+		c.mustSucceed(old.Start())
+		c.waitUntil(time.Minute, "a mirror to take over", func(ctx context.Context) (bool, error) {
+			share, err := s.state.getShare(ctx)
+			return err == nil && share.GetReplicas()[0].GetNode() != old.Name, err
+		})
+		c.expectContent(c.mount(s.location, "reader"), "file", "written")
+	})
+}
+
 // TestMirroredSMBShare checks that SMB clients keep even the writes that they have not flushed, and
 // the previous versions of their files.
 func TestMirroredSMBShare(t *testing.T) {

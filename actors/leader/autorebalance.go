@@ -37,7 +37,8 @@ func (s *steadiness) observe(view *fsm.View) {
 	}
 }
 
-// startAutomaticRebalance starts a rebalance if displaced volumes can even out the roles.
+// startAutomaticRebalance starts a rebalance if displaced volumes can even out the roles, or if
+// clients wait for a former primary.
 func (l *limiter) startAutomaticRebalance(ctx context.Context, view *fsm.View) {
 	if l.havePoolsChanged || l.steadiness.since == nil {
 		l.steadiness.observe(view)
@@ -59,6 +60,11 @@ func (l *limiter) planAutomaticRebalance(view *fsm.View) (plan []placement.Chang
 		return nil
 	}
 	roles := l.roles(view)
+	for s := range view.Shares("") {
+		if r := roles.AbandonedPrimary(s); r != nil {
+			plan = append(plan, placement.Change{Share: s, Replica: r.ID, From: view.Replica(s.Active).Pool, To: r.Pool})
+		}
+	}
 	for _, c := range placement.BalanceRolesAmong(view, func(s *cairn.Share) []*cairn.Replica { return roles.ReturnTargets(s, l.steadiness.since) }) {
 		plan = append(plan, placement.Change{Share: c.Share, Replica: c.To.ID, From: c.From.Pool, To: c.To.Pool})
 	}
@@ -77,7 +83,12 @@ func hasDisplacedVolume(view *fsm.View) bool {
 // isStillHarmless reports whether the policy permits a promotion that it has permitted in the plan.
 func (l *limiter) isStillHarmless(view *fsm.View, shift placement.Change) bool {
 	s := view.Share(shift.Share.ID)
-	return s != nil && slices.ContainsFunc(l.roles(view).ReturnTargets(s, l.steadiness.since), func(r *cairn.Replica) bool { return r.ID == shift.Replica })
+	if s == nil {
+		return false
+	}
+	roles := l.roles(view)
+	targets := append(roles.ReturnTargets(s, l.steadiness.since), roles.AbandonedPrimary(s))
+	return slices.ContainsFunc(targets, func(r *cairn.Replica) bool { return r != nil && r.ID == shift.Replica })
 }
 
 func (l *limiter) roles(view *fsm.View) policy.Roles {

@@ -63,6 +63,23 @@ func (p Roles) ReturnTargets(share *cairn.Share, steadySince map[cairn.PoolID]ti
 	return targets
 }
 
+// AbandonedPrimary returns the replica that has handed its role over although its clients cannot
+// follow, once it can serve them again. Otherwise it returns nil. With manual failover, a primary
+// hands over after a power failure, because its mirrors have better data.
+func (p Roles) AbandonedPrimary(share *cairn.Share) *cairn.Replica {
+	v := p.View
+	former, at := v.FormerPrimary(share)
+	if former == nil || p.Now.Sub(time.Unix(0, at)).Abs() >= p.window()*(abandonedClientsWait/BudgetWindow) {
+		return nil
+	}
+	isManual := v.Type(share.Type).Failover != cairn.FailoverAuto && share.Server == ""
+	isBusy := share.Deleted() || len(v.RunningTasksOf(share.ID)) > 0
+	if !isManual || isBusy || CanClientsFollow(v, share) || !NewCandidate(v, former).IsFit() || p.historyOf(share).retryDelay(former.ID) > 0 {
+		return nil
+	}
+	return former
+}
+
 // returnDelay returns how long a replica must have been steady. It soon exceeds the time between the
 // failures of a node that keeps failing.
 func (h history) returnDelay(id cairn.ReplicaID) time.Duration {

@@ -181,3 +181,33 @@ func TestReturnDependsOnVolume(t *testing.T) {
 		})
 	}
 }
+
+func TestAbandonedPrimary(t *testing.T) {
+	iscsi := func(c *fsm.CreateFencedShare) { c.Create.Share.Protocol = cairn.ProtocolISCSI }
+	for name, test := range map[string]struct {
+		edit   func(*fsm.CreateFencedShare)
+		events string
+		want   cairn.ReplicaID
+	}{
+		"a host waits":          {iscsi, "attach web, resign n2", "n1"},
+		"a host came later":     {iscsi, "resign n2, wait 1s, attach web", ""},
+		"the host follows":      {nil, "attach web, resign n2", ""},
+		"it is not in sync":     {iscsi, "attach web, resign n2, eject-all-but n3", ""},
+		"its node is draining":  {iscsi, "attach web, resign n2, drain n1", ""},
+		"an operator has acted": {iscsi, "resign n2, promote n3", ""},
+		"it has returned":       {iscsi, "attach web, resign n2, promote n1", ""},
+		"an hour has passed":    {iscsi, "attach web, resign n2, wait 1h", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := &returnCluster{rolesCluster: newRolesClusterWith(t, syncType(cairn.FailoverManual), fsm.CurrentVersion, test.edit)}
+			c.playAndList(test.events)
+			var got cairn.ReplicaID
+			if r := c.roles().AbandonedPrimary(c.share()); r != nil {
+				got = r.ID
+			}
+			if got != test.want {
+				t.Errorf("the role returns to %q, want %q", got, test.want)
+			}
+		})
+	}
+}

@@ -31,6 +31,9 @@ const (
 	relapseFactor = 4
 	// rebalanceCooldown is how long no volume returns after a rebalance has failed or was cancelled.
 	rebalanceCooldown = time.Hour
+	// abandonedClientsWait is how long clients are assumed to wait for a primary that has handed over.
+	// Afterwards, an operator may have directed them to the new one.
+	abandonedClientsWait = time.Hour
 
 	// maxAvoidableLoss is how many writes a share may lose in order to leave a node that still runs,
 	// or to a standby that is out of sync if its type has no max_rpo.
