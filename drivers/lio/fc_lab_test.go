@@ -159,8 +159,10 @@ func TestLabFCoEAdmitsRejectedHosts(t *testing.T) {
 	}
 	node.Reboot(t)
 	hosts := append(late, writer)
+	// Only the node's view is reliable. A host that logs in again after a rejected ADISC still shows
+	// the roles of its earlier login.
 	for _, host := range hosts {
-		host.AwaitRejection(t, node)
+		node.AwaitRejection(t, host)
 	}
 	if e, err = startFibreChannel(t, nil, allowAllGuard{}, node.Name); err == nil {
 		_, err = e.Export(t.Context(), spec)
@@ -181,6 +183,34 @@ func TestLabFCoEAdmitsRejectedHosts(t *testing.T) {
 		if _, err := awaitDisk(t, host.DiskPattern(1), func() {}).Read(t.Context(), 1, 'a'); err != nil {
 			t.Errorf("after a reboot: %v", err)
 		}
+	}
+}
+
+// TestLabFCoEFindsStalledLogin drops all FCoE frames of one of two hosts, but not its beacons.
+func TestLabFCoEFindsStalledLogin(t *testing.T) {
+	ports, sys, listeners := netlab.FCoE(t, 3), os.DirFS("/sys"), make(beaconListeners)
+	defer listeners.close()
+	mustRunShell(t, `nft 'table netdev stall { chain frames { type filter hook ingress device fc0 priority 0; ether saddr 0e:fd:00:00:0f:01 ether type 0x8906 drop; }; }'`)
+	for _, port := range ports {
+		port.Enable(t)
+	}
+	ports[0].AwaitRejection(t, ports[2])
+	controllers, err := findControllers(sys)
+	if err != nil {
+		t.Fatal(err)
+	}
+	poll := time.NewTicker(admissionInterval)
+	defer poll.Stop()
+	var stalled []portID
+	for deadline := time.Now().Add(4 * time.Minute); len(stalled) < 2 && time.Now().Before(deadline); <-poll.C {
+		found, err := listeners.restartStalledLogins(sys, controllers[0])
+		if err != nil {
+			t.Fatal(err)
+		}
+		stalled = append(stalled, found...)
+	}
+	if host := (portID{0, 0x0f, 1}); !slices.Equal(stalled, []portID{host, host}) {
+		t.Errorf("logged out %x, want only %x, repeatedly", stalled, host)
 	}
 }
 

@@ -3,6 +3,7 @@ package lio
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -52,9 +53,11 @@ func (f *FibreChannel) StartAdmitting(report func(error)) {
 		defer ticker.Stop()
 		var due map[remotePort]time.Time
 		var err error
+		listeners := make(beaconListeners)
+		defer listeners.close()
 		defer report(nil)
 		for ctx.Err() == nil {
-			if due, err = f.admitHosts(os.DirFS("/sys"), due); err != nil {
+			if due, err = f.admitHosts(os.DirFS("/sys"), due, listeners); err != nil {
 				err = fmt.Errorf("FCoE hosts may not see their volumes: %w", err)
 			}
 			report(err)
@@ -75,7 +78,7 @@ func (f *FibreChannel) Close() error {
 }
 
 // admitHosts admits the rejected hosts that are due. It returns when each rejected host is due next.
-func (f *FibreChannel) admitHosts(sys fs.FS, due map[remotePort]time.Time) (map[remotePort]time.Time, error) {
+func (f *FibreChannel) admitHosts(sys fs.FS, due map[remotePort]time.Time, listeners beaconListeners) (map[remotePort]time.Time, error) {
 	controllers, err := findControllers(sys)
 	if err != nil {
 		return due, err
@@ -96,7 +99,11 @@ func (f *FibreChannel) admitHosts(sys fs.FS, due map[remotePort]time.Time) (map[
 		f.kernel.config.Logger.Info("an FCoE port has rejected a host, which will log in again within two minutes", "port", host.at.Name, "initiator", host.name)
 	}
 	for _, c := range controllers {
-		if logoutErr := logOutHiddenHosts(sys, c); logoutErr != nil {
+		stalled, restartErr := listeners.restartStalledLogins(sys, c)
+		for _, id := range stalled {
+			f.kernel.config.Logger.Info("an FCoE host does not complete its login, and is asked to start again", "port", c.Name, "id", hex.EncodeToString(id[:]))
+		}
+		if logoutErr := cmp.Or(logOutHiddenHosts(sys, c), restartErr); logoutErr != nil {
 			err = cmp.Or(err, fmt.Errorf("port %s: log hosts out: %w", c.Name, logoutErr))
 		}
 	}

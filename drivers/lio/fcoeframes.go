@@ -85,9 +85,31 @@ func logOutHiddenHosts(sys fs.FS, c controller) error {
 	if err != nil || !slices.ContainsFunc(tables, func(t *nftables.Table) bool { return t.Name == set.Table.Name }) {
 		return err
 	}
-	hosts, err := conn.GetSetElements(set)
-	if err != nil || len(hosts) == 0 {
+	elements, err := conn.GetSetElements(set)
+	if err != nil {
 		return err
+	}
+	var hosts []portID
+	for _, host := range elements {
+		if len(host.Key) == macLength {
+			hosts = append(hosts, portID(host.Key[3:]))
+		}
+	}
+	return c.logOut(sys, hosts)
+}
+
+func (c controller) readIfindex(sys fs.FS) (int, error) {
+	text, err := readSysfs(sys, "class/net/"+c.device+"/ifindex")
+	if err != nil {
+		return 0, err
+	}
+	return strconv.Atoi(text)
+}
+
+// logOut sends LOGO to the hosts.
+func (c controller) logOut(sys fs.FS, hosts []portID) error {
+	if len(hosts) == 0 {
+		return nil
 	}
 	id, err := readPortID(sys, c.dir+"/fc_host/"+path.Base(c.dir))
 	if err != nil {
@@ -97,11 +119,7 @@ func logOutHiddenHosts(sys fs.FS, c controller) error {
 	if err != nil {
 		return err
 	}
-	text, err := readSysfs(sys, "class/net/"+c.device+"/ifindex")
-	if err != nil {
-		return err
-	}
-	index, err := strconv.Atoi(text)
+	index, err := c.readIfindex(sys)
 	if err != nil {
 		return err
 	}
@@ -110,9 +128,7 @@ func logOutHiddenHosts(sys fs.FS, c controller) error {
 		return fmt.Errorf("packet socket: %w", err)
 	}
 	for _, host := range hosts {
-		if len(host.Key) == macLength {
-			err = errors.Join(err, unix.Sendto(socket, newLogoutFrame(id, portID(host.Key[3:]), name), 0, &unix.SockaddrLinklayer{Ifindex: index}))
-		}
+		err = errors.Join(err, unix.Sendto(socket, newLogoutFrame(id, host, name), 0, &unix.SockaddrLinklayer{Ifindex: index}))
 	}
 	return errors.Join(err, unix.Close(socket))
 }
