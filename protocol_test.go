@@ -60,7 +60,7 @@ func TestOnlyTablesNameBlockProtocols(t *testing.T) {
 				text = node.Value
 			}
 			if slices.Contains(names, text) {
-				t.Errorf("%s: names a block protocol; use a table in docs/checklist-driver.md", positions.Position(node.Pos()))
+				t.Errorf("%s: names a block protocol; use a table in docs/development/checklist-driver.md", positions.Position(node.Pos()))
 			}
 			return true
 		})

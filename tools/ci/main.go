@@ -1,5 +1,5 @@
 // Ci runs the checks of .ci/run: the gate, and then the other checks that are due. It must start in
-// the root of the repository. docs/testing.md has the rules.
+// the root of the repository. docs/development/testing.md has the rules.
 package main
 
 import (

@@ -112,7 +112,7 @@ func (r *runner) selectChecks(names []string) (selected []check, err error) {
 		default:
 			matches := slices.DeleteFunc(slices.Concat(r.gate, r.units), func(c check) bool { return !isAtOrUnder(c.name, name) })
 			if len(matches) == 0 {
-				return nil, fmt.Errorf("check %q: does not exist; use gate, due, or a name from docs/testing.md", name)
+				return nil, fmt.Errorf("check %q: does not exist; use gate, due, or a name from docs/development/testing.md", name)
 			}
 			selected = append(selected, matches...)
 		}
