@@ -11,10 +11,10 @@ import (
 // recovery names the lock of a share whose cluster was restored. It has no task.
 const recovery cairn.TaskKind = "recovery"
 
-// readDocumentedLocks parses the lock table in docs/tasks.md. The result maps each running kind of
-// task to the kinds that may start.
+// readDocumentedLocks parses the lock table in docs/development/task-rules.md. The result maps each
+// running kind of task to the kinds that may start.
 func readDocumentedLocks(t *testing.T) map[cairn.TaskKind]map[cairn.TaskKind]bool {
-	page, err := os.ReadFile("../docs/tasks.md")
+	page, err := os.ReadFile("../docs/development/task-rules.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -100,7 +100,7 @@ func TestTaskLocksMatchDocumentation(t *testing.T) {
 	for _, holder := range holders {
 		t.Run(string(holder), func(t *testing.T) {
 			if len(documented[holder]) == 0 {
-				t.Fatal("has no row in docs/tasks.md")
+				t.Fatal("has no row in docs/development/task-rules.md")
 			}
 			draft, id := newDraftWithLock(t, holder)
 			commands := map[cairn.TaskKind]Command{

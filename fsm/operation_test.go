@@ -96,13 +96,19 @@ func tableOfLocks() string {
 }
 
 func TestTaskDocumentationIsGenerated(t *testing.T) {
-	const path = "../docs/tasks.md"
+	checkGeneratedTables(t, "../docs/tasks.md", map[string]string{"kind": tableOfKinds()})
+	checkGeneratedTables(t, "../docs/development/task-rules.md", map[string]string{"task": tableOfFailures(), "running": tableOfLocks()})
+}
+
+// checkGeneratedTables compares or rewrites a page's tables, which are keyed by their first header.
+func checkGeneratedTables(t *testing.T, path string, tables map[string]string) {
+	t.Helper()
 	page, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	want := string(page)
-	for name, table := range map[string]string{"kind": tableOfKinds(), "task": tableOfFailures(), "running": tableOfLocks()} {
+	for name, table := range tables {
 		old := regexp.MustCompile(`(?m)^\| ` + name + ` \|.*\n(\|.*\n)*`)
 		if !old.MatchString(want) {
 			t.Fatalf("%s: has no table whose first column is %q", path, name)

@@ -13,10 +13,10 @@ import (
 )
 
 // TestCoverageDocReferencesExist checks that the commands, API methods and tests named in
-// docs/coverage.md and drivers/DESIGN.md exist.
+// the comparisons with Manila and Cinder exist.
 func TestCoverageDocReferencesExist(t *testing.T) {
 	var text []byte
-	for _, file := range []string{"docs/coverage.md", "drivers/DESIGN.md"} {
+	for _, file := range []string{"docs/coverage.md", "docs/development/openstack-methods.md", "drivers/DESIGN.md"} {
 		page, err := os.ReadFile("../../../" + file)
 		if err != nil {
 			t.Fatal(err)

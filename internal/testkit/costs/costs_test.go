@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-var rewrite = flag.Bool("rewrite", false, "rewrite the generated table in docs/scale.md")
+var rewrite = flag.Bool("rewrite", false, "rewrite the generated table in DESIGN.md")
 
 func readFile(t *testing.T, path string) string {
 	t.Helper()
@@ -57,14 +57,14 @@ func renderTable() string {
 }
 
 func TestCostsAreDocumented(t *testing.T) {
-	const path = "../../../docs/scale.md"
+	const path = "DESIGN.md"
 	page := readFile(t, path)
 	old, want := regexp.MustCompile(`(?m)^\| operation \|.*\n(\|.*\n)+`).FindString(page), renderTable()
 	if old == want {
 		return
 	}
 	if !*rewrite {
-		t.Fatal("docs/scale.md is outdated; run: go test ./internal/testkit/costs -rewrite")
+		t.Fatal("DESIGN.md is outdated; run: go test ./internal/testkit/costs -rewrite")
 	}
 	if err := os.WriteFile(path, []byte(strings.Replace(page, old, want, 1)), 0o644); err != nil {
 		t.Fatal(err)
