@@ -21,7 +21,19 @@ type Alert struct {
 	UpdatedAt     int64  // increases with every change of the fields above
 	// Reported has the problems whose start the target has accepted, but not yet their end.
 	Reported []Problem
+	Format   WebhookFormat `json:",omitempty" since:"11"` // only for AlertWebhook
 }
+
+// WebhookFormat names the service for which a webhook's requests are written. The zero value is
+// Cairn's own signed JSON.
+type WebhookFormat string
+
+// The formats of other services.
+const (
+	WebhookSlack WebhookFormat = "slack"
+	WebhookTeams WebhookFormat = "teams"
+	WebhookNtfy  WebhookFormat = "ntfy"
+)
 
 // Ref returns a reference to the alert.
 func (a *Alert) Ref() Ref { return Ref{Kind: KindAlert, ID: a.Name, Name: a.Name} }
@@ -33,6 +45,7 @@ type MailRoute struct {
 	Server string // host and port
 	TLS    MailTLS
 	User   string // empty if the server needs no login
+	EHLO   string `json:",omitempty" since:"11"` // name in the greeting; empty lets each node choose
 }
 
 // MailTLS specifies how a connection to an SMTP server is encrypted.

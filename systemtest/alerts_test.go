@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -108,4 +109,29 @@ func TestFailingAlertReachesOtherTargets(t *testing.T) {
 		o := c.runCLI("status")
 		return o.stdout != "" && !strings.Contains(o.stdout, "watchdog"), nil
 	})
+}
+
+// TestAlertChangesItsFormat replaces a webhook of Slack, whose URL is in a file, with a signed one.
+func TestAlertChangesItsFormat(t *testing.T) {
+	t.Parallel()
+	c := startCluster(t, 1)
+	bodies := make(chan string, 100)
+	receiver := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if body, err := io.ReadAll(r.Body); err == nil && r.URL.Path == "/token" && strings.Contains(string(body), "test of alert") {
+			bodies <- string(body)
+		}
+	}))
+	defer receiver.Close()
+	file := t.TempDir() + "/url"
+	c.mustSucceed(os.WriteFile(file, []byte(receiver.URL+"/token\n"), 0o600))
+	for _, test := range []struct{ format, want string }{{"slack", `"plain_text"`}, {"", `"health.test"`}} {
+		added := &cairnv1.AddAlertResponse{}
+		c.mustRun(added, "alert", "add", "chat", "--webhook-file", file, "--format", test.format)
+		if len(bodies) != 1 || !strings.Contains(<-bodies, test.want) || (added.GetSigningSecret() == "") != (test.format != "") {
+			t.Errorf("format %q: want one test with %s, and a secret only without a format; got %v", test.format, test.want, added)
+		}
+	}
+	if o := c.runCLI("alert", "add", "chat", "--webhook-file", receiver.URL+"/token"); o.code == 0 || strings.Contains(o.stderr, "/token") {
+		t.Errorf("a URL in place of the file: exit code %d: %s", o.code, o.stderr)
+	}
 }

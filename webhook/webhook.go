@@ -7,6 +7,7 @@ package webhook
 import (
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ import (
 	standardwebhooks "github.com/standard-webhooks/standard-webhooks/libraries/go"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/systemroots"
 )
 
 const (
@@ -87,10 +89,13 @@ func New(config Config) (*Sender, error) {
 	if config.Report == nil {
 		config.Report = func(error) {}
 	}
-	return &Sender{
-		config: config, signer: signer, wake: make(chan struct{}, 1), backoff: config.Pause,
-		client: &http.Client{Timeout: requestTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }},
-	}, nil
+	return &Sender{config: config, signer: signer, client: newClient(), wake: make(chan struct{}, 1), backoff: config.Pause}, nil
+}
+
+func newClient() *http.Client {
+	client := systemroots.NewClient()
+	client.Timeout = requestTimeout
+	return client
 }
 
 // Wake notifies the sender that there may be new events. It does not block.
@@ -110,6 +115,7 @@ func (s *Sender) Run(ctx context.Context) {
 		return
 	}
 	defer s.file.Close()
+	defer func() { s.client.CloseIdleConnections() }()
 	failing := false
 	for ctx.Err() == nil {
 		err := s.sendPendingEvents(ctx)
@@ -243,6 +249,7 @@ func Post(ctx context.Context, url, secret, id, kind string, at time.Time, data 
 	if err != nil {
 		return err
 	}
+	defer s.client.CloseIdleConnections()
 	return s.postMessage(ctx, id, kind, at, data)
 }
 
@@ -259,6 +266,9 @@ func (s *Sender) postMessage(ctx context.Context, id, kind string, at time.Time,
 	response, err := s.sendSignedRequest(ctx, id, body)
 	if wrapped, ok := errors.AsType[*url.Error](err); ok {
 		err = wrapped.Err // omit the URL, which may be secret
+	}
+	if errors.As(err, new(*tls.CertificateVerificationError)) {
+		s.client = newClient() // The operator may have installed the receiver's CA meanwhile.
 	}
 	if err != nil {
 		return err

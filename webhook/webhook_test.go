@@ -3,12 +3,14 @@ package webhook
 import (
 	"context"
 	"encoding/json"
+	"encoding/pem"
 	"fmt"
 	"io"
 	"iter"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
+	"os"
 	"path/filepath"
 	"slices"
 	"sync"
@@ -200,6 +202,28 @@ func TestGapIsReportedAsMissedEvents(t *testing.T) {
 // TestErrorOmitsSecret checks that the error for a malformed secret does not contain the secret.
 func TestErrorOmitsSecret(t *testing.T) {
 	if _, err := New(Config{Secret: "whsec_!hunter2"}); err == nil || err.Error() != "secret: is not whsec_ and base64: invalid" {
+		t.Error(err)
+	}
+}
+
+func TestSenderTrustsNewCA(t *testing.T) {
+	receiver := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer receiver.Close()
+	bundle := filepath.Join(t.TempDir(), "bundle.pem")
+	t.Setenv("SSL_CERT_FILE", bundle)
+	sender, err := New(Config{URL: receiver.URL, Secret: secret})
+	if err != nil {
+		t.Fatal(err)
+	}
+	post := func() error { return sender.postMessage(t.Context(), "1", "node.down", time.Now(), []byte("{}")) }
+	if post() == nil {
+		t.Fatal("an unknown certificate was accepted")
+	}
+	if err := os.WriteFile(bundle, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: receiver.Certificate().Raw}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	_ = post() // This attempt may still have the old certificates.
+	if err := post(); err != nil {
 		t.Error(err)
 	}
 }

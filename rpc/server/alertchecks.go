@@ -7,6 +7,7 @@ import (
 	"net"
 	"net/mail"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode"
@@ -35,6 +36,8 @@ func parseAlert(req *pb.AddAlertRequest) (row cairn.Alert, secrets seal.AlertSec
 		err = errors.New("a login needs both a user and a password")
 	case !isLineOf(secrets.Password, maxMailPassword):
 		err = fmt.Errorf("password: want one line of up to %d bytes", maxMailPassword)
+	case req.GetFormat() != "" && req.GetWebhookUrl() == "":
+		err = errors.New("only a webhook has a format")
 	case req.GetMail() != nil:
 		row.Kind = cairn.AlertMail
 		row.Mail, err = parseMailRoute(req.GetMail())
@@ -42,7 +45,8 @@ func parseAlert(req *pb.AddAlertRequest) (row cairn.Alert, secrets seal.AlertSec
 		if row.Kind = cairn.AlertWebhook; req.GetHeartbeatUrl() != "" {
 			row.Kind = cairn.AlertHeartbeat
 		}
-		row.Host, err = parseAlertURL(secrets.URL)
+		row.Format = cairn.WebhookFormat(req.GetFormat())
+		row.Host, err = parseAlertURL(secrets.URL, row.Format)
 	}
 	return row, secrets, err
 }
@@ -51,10 +55,19 @@ func isLineOf(text string, maxBytes int) bool {
 	return len(text) <= maxBytes && !strings.ContainsFunc(text, unicode.IsControl)
 }
 
-func parseAlertURL(text string) (host string, _ error) {
+func parseAlertURL(text string, format cairn.WebhookFormat) (host string, _ error) {
 	u, err := url.Parse(text)
 	if err != nil || len(text) > maxAlertURL || u.Scheme != "https" && u.Scheme != "http" || !hasHostAndValidPort(u) {
 		return "", fmt.Errorf("URL: want up to %d bytes with https:// or http:// and a host, such as https://hooks.example.com/cairn", maxAlertURL)
+	}
+	switch format {
+	case "", cairn.WebhookSlack, cairn.WebhookTeams:
+	case cairn.WebhookNtfy:
+		if strings.Trim(u.Path, "/") == "" {
+			return "", errors.New("URL: has no topic; want one such as https://ntfy.example.com/TOPIC")
+		}
+	default:
+		return "", fmt.Errorf("format %s: want slack, teams or ntfy", quoteTruncated(string(format)))
 	}
 	return u.Host, nil
 }
@@ -69,8 +82,15 @@ func isMailAddress(text string) bool {
 	return err == nil && parsed.Address == text && isLineOf(text, maxMailText)
 }
 
+func isQualifiedName(name string) bool {
+	labels := strings.Split(name, ".")
+	return len(name) <= maxMailText && len(labels) > 1 && !slices.ContainsFunc(labels, func(label string) bool {
+		return label == "" || strings.Trim(label, "-0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz") != ""
+	})
+}
+
 func parseMailRoute(m *pb.AlertMail) (route cairn.MailRoute, err error) {
-	route = cairn.MailRoute{To: m.GetTo(), From: m.GetFrom(), User: m.GetUser()}
+	route = cairn.MailRoute{To: m.GetTo(), From: m.GetFrom(), User: m.GetUser(), EHLO: m.GetEhlo()}
 	if len(route.To) == 0 || len(route.To) > maxRecipients {
 		return route, fmt.Errorf("want 1 to %d recipients", maxRecipients)
 	}
@@ -87,6 +107,8 @@ func parseMailRoute(m *pb.AlertMail) (route cairn.MailRoute, err error) {
 	switch route.Server, route.TLS, err = parseMailServer(m.GetServer(), cairn.MailTLS(m.GetTls())); {
 	case !isLineOf(route.User, maxMailText):
 		err = fmt.Errorf("user: want one line of up to %d bytes", maxMailText)
+	case route.EHLO != "" && !isQualifiedName(route.EHLO):
+		err = fmt.Errorf("EHLO name %s: want up to %d bytes with a domain, such as storage.example.com", quoteTruncated(route.EHLO), maxMailText)
 	case route.User != "" && route.TLS == cairn.MailNoTLS:
 		err = errors.New("a login without TLS would expose the password; choose starttls or implicit")
 	}

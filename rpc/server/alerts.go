@@ -20,9 +20,9 @@ type alertService struct {
 }
 
 func alertPB(row *cairn.Alert) *pb.Alert {
-	out := &pb.Alert{Name: row.Name, Kind: string(row.Kind), Host: row.Host, UpdatedAt: formatTimestamp(row.UpdatedAt)}
+	out := &pb.Alert{Name: row.Name, Kind: string(row.Kind), Host: row.Host, Format: string(row.Format), UpdatedAt: formatTimestamp(row.UpdatedAt)}
 	if m := row.Mail; row.Kind == cairn.AlertMail {
-		out.Mail = &pb.AlertMail{To: m.To, Server: m.Server, From: m.From, Tls: string(m.TLS), User: m.User}
+		out.Mail = &pb.AlertMail{To: m.To, Server: m.Server, From: m.From, Tls: string(m.TLS), User: m.User, Ehlo: m.EHLO}
 	}
 	return out
 }
@@ -41,7 +41,7 @@ func (s *alertService) AddAlert(ctx context.Context, req *pb.AddAlertRequest) (*
 		mutation: req.GetMutation(),
 		replay:   func(string) fsm.Command { return &fsm.PutAlert{Alert: row} },
 		build: func(v *fsm.View) (_ fsm.Command, err error) {
-			if row.Kind == cairn.AlertWebhook {
+			if hasSigningSecret(&row) {
 				if secrets.SigningSecret, err = chooseSigningSecret(key, v.Alert(row.Name)); err != nil {
 					return nil, fmt.Errorf("%s: %w", row.Ref(), err)
 				}
@@ -58,9 +58,13 @@ func (s *alertService) AddAlert(ctx context.Context, req *pb.AddAlertRequest) (*
 	return &pb.AddAlertResponse{Alert: alertPB(stored), SigningSecret: secrets.SigningSecret}, err
 }
 
+func hasSigningSecret(row *cairn.Alert) bool {
+	return row.Kind == cairn.AlertWebhook && row.Format == ""
+}
+
 // chooseSigningSecret returns the secret of the replaced webhook, or a new one. old may be nil.
 func chooseSigningSecret(key seal.Key, old *cairn.Alert) (string, error) {
-	if old == nil || old.Kind != cairn.AlertWebhook {
+	if old == nil || !hasSigningSecret(old) {
 		return "whsec_" + base64.StdEncoding.EncodeToString([]byte(rand.Text())), nil
 	}
 	secrets, err := key.OpenAlert(old)

@@ -29,6 +29,9 @@ func (u dailyUser) testAlerts() {
 	url := "http://" + smtp.Address
 	u.submit("Add a webhook", "cairn alert add ops --webhook "+url, "name", "ops", "url", url)
 	closeAfter("whsec_")
+	u.submit("Add Slack, Teams or ntfy", "cairn alert add ops --webhook-file FILE --format ntfy", "name", "ops", "format", "ntfy", "url", url+"/topic")
+	closeAfter("The alert is stored")
+	u.awaitText("tbody", "ntfy")
 	u.perform("Remove alert ops", "cairn alert remove ops")
 	u.awaitText("main", "There is no alert yet")
 }

@@ -49,8 +49,8 @@ func (u dailyUser) runShell(line string) string {
 func (u dailyUser) checkCommand() {
 	u.t.Helper()
 	const read = `[...document.querySelectorAll('dialog .commands code')].map(code => code.textContent)`
-	// Tests of several rows include failures.
-	if lines := runActionForResult(u.page, chromedp.Evaluate[[]string](read)); len(lines) == 1 {
+	// Tests of several rows include failures. FILE stands for a file with a secret of the user.
+	if lines := runActionForResult(u.page, chromedp.Evaluate[[]string](read)); len(lines) == 1 && !strings.Contains(lines[0], " FILE ") {
 		u.runShell(lines[0] + " --dry-run")
 	}
 }

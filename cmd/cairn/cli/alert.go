@@ -3,6 +3,10 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -33,6 +37,7 @@ func newAlertView() view[*pb.Alert] {
 			}
 			return "active"
 		}},
+		{Header: "FORMAT", Wide: true, Cell: func(_ formatter, t *pb.Alert) string { return t.GetFormat() }},
 		{Header: "FROM", Wide: true, Cell: func(_ formatter, t *pb.Alert) string { return t.GetMail().GetFrom() }},
 		{Header: "TLS", Wide: true, Cell: func(_ formatter, t *pb.Alert) string { return t.GetMail().GetTls() }},
 		{Header: "USER", Wide: true, Cell: func(_ formatter, t *pb.Alert) string { return t.GetMail().GetUser() }},
@@ -41,7 +46,7 @@ func newAlertView() view[*pb.Alert] {
 
 func (a *App) newAlertAddCmd() *cobra.Command {
 	in, mail := &pb.AddAlertRequest{}, &pb.AlertMail{}
-	var passwordFile string
+	var passwordFile, webhookFile string
 	var noTest bool
 	cmd := a.newCommand(commandSpec{
 		use: "add", args: []arg{{name: "NAME"}}, short: "Send changes of health by mail or webhook, or a heartbeat", features: withOutput | withDryRun,
@@ -52,6 +57,7 @@ The command stores the alert, replacing all values of one with that name, and th
 		example: `
 cairn alert add ops --mail admin@example.com --smtp mail.example.com --user cairn@example.com
 cairn alert add pager --webhook https://hooks.example.com/cairn
+cairn alert add chat --webhook-file slack-url.txt --format slack
 cairn alert add watchdog --heartbeat https://monitor.example.com/ping/cairn`,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.Mutation, in.Name = r.newMutationOptions(), trimKindPrefix(cairn.KindAlert, args[0])
@@ -63,6 +69,11 @@ cairn alert add watchdog --heartbeat https://monitor.example.com/ping/cairn`,
 	})
 	// The time to type the password must not count towards --timeout.
 	cmd.PreRunE = func(cmd *cobra.Command, _ []string) (err error) {
+		if webhookFile != "" {
+			if in.WebhookUrl, err = a.readWebhookURL(webhookFile); err != nil {
+				return err
+			}
+		}
 		if in.GetWebhookUrl()+in.GetHeartbeatUrl() == "" && (len(mail.GetTo()) == 0 || mail.GetServer() == "") {
 			return usagef("alert add: needs --mail with --smtp, or --webhook, or --heartbeat")
 		}
@@ -78,10 +89,36 @@ cairn alert add watchdog --heartbeat https://monitor.example.com/ping/cairn`,
 	f.StringVar(&mail.From, "from", "", "`ADDRESS` of the sender; default: --user if that is an address, otherwise the first recipient")
 	f.StringVar(&mail.User, "user", "", "log in to the mail server as `NAME`; the password is read from --password-file, the terminal or stdin")
 	f.StringVar(&passwordFile, "password-file", "", "`FILE` with the password of --user")
-	f.StringVar(&in.WebhookUrl, "webhook", "", "post signed JSON to this `URL`")
+	f.StringVar(&mail.Ehlo, "ehlo", "", "greet the mail server with this domain `NAME`; default: the node's host name if it has a domain, otherwise its address")
+	f.StringVar(&in.WebhookUrl, "webhook", "", "post to this `URL`")
+	f.StringVar(&webhookFile, "webhook-file", "", "`FILE` with that URL, or - for stdin, which keeps it out of the shell's history")
+	f.StringVar(&in.Format, "format", "", "`SERVICE` that receives the webhook: slack, teams or ntfy; default: Cairn's signed JSON")
 	f.StringVar(&in.HeartbeatUrl, "heartbeat", "", "request this `URL` every minute while the cluster has a leader")
 	f.BoolVar(&noTest, "no-test", false, "send no test")
+	cmd.MarkFlagsMutuallyExclusive("webhook", "webhook-file")
 	return cmd
+}
+
+func (a *App) readWebhookURL(file string) (string, error) {
+	in := a.Stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			// A URL that was given in place of the file must not be printed.
+			return "", usagef("--webhook-file: %v", errors.Unwrap(err))
+		}
+		defer f.Close()
+		in = f
+	}
+	const maxInput = 64 << 10 // far above the server's limit
+	data, err := io.ReadAll(io.LimitReader(in, maxInput))
+	if err != nil {
+		return "", fmt.Errorf("--webhook-file: %w", err)
+	}
+	if url := strings.TrimSpace(string(data)); url != "" {
+		return url, nil
+	}
+	return "", usagef("--webhook-file: is empty; want the webhook's URL")
 }
 
 func (r *runner) addAlert(ctx context.Context, in *pb.AddAlertRequest, sendsTest bool) error {
@@ -90,6 +127,10 @@ func (r *runner) addAlert(ctx context.Context, in *pb.AddAlertRequest, sendsTest
 		return err
 	}
 	ref := alertRef(resp.GetAlert())
+	// An earlier server ignores these fields. Teams would accept its requests, and show nothing.
+	if resp.GetAlert().GetFormat() != in.GetFormat() || resp.GetAlert().GetMail().GetEhlo() != in.GetMail().GetEhlo() {
+		return preconditionf("%s: the server has ignored --format or --ehlo; upgrade all nodes, and add the alert again", ref)
+	}
 	if secret := resp.GetSigningSecret(); secret != "" {
 		r.notef("%s: the receiver can verify its requests with the secret %s", ref, secret)
 	}

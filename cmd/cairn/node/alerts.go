@@ -70,6 +70,12 @@ func (n *Node) observeHealth(ctx context.Context, api *server.Server) *alerts.Ob
 	o.IsSpeaker = !slices.ContainsFunc(status.Members, func(m server.Member) bool {
 		return m.Answers && !v.IsWitness(m.Node) && (m.Voter && !o.IsVoter || m.Voter == o.IsVoter && m.Node < self)
 	})
+	o.LeaderFailures = make(map[string]string)
+	for _, row := range o.Targets {
+		if f := v.LoopFailure(status.Leader, cairn.LoopID{Loop: cairn.LoopAlert, Instance: row.Name}); f != nil {
+			o.LeaderFailures[row.Name] = f.Message
+		}
+	}
 	o.PortFaults = v.UndecidedPortFaults()
 	o.Health = sync.OnceValue(func() (h alerts.Health) {
 		h.Level, h.Conditions = api.ClusterHealth(v, status, o.HasQuorum)

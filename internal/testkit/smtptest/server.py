@@ -14,6 +14,8 @@ class Handler:
     async def handle_RCPT(self, server, session, envelope, address, options):
         if address.startswith("unknown@"):
             return "550 no such user"
+        if "." not in session.host_name:  # as Postfix's reject_non_fqdn_helo_hostname
+            return "504 5.5.2 need fully-qualified hostname"
         envelope.rcpt_tos.append(address)
         return "250 OK"
 

@@ -31,10 +31,11 @@ type Mail struct {
 	Body    string
 }
 
-// Server accepts mail for all addresses but those that start with "unknown@".
+// Server accepts mail for all addresses but those that start with "unknown@". It rejects a client
+// whose name has no domain.
 type Server struct {
 	Address string
-	Roots   *x509.CertPool
+	PEMFile string // has its self-signed certificate
 	mails   chan Mail
 }
 
@@ -50,8 +51,8 @@ func StartAt(t *testing.T, host string, mode cairn.MailTLS) *Server {
 	if _, err := os.Stat("/usr/lib/python3/dist-packages/aiosmtpd"); err != nil {
 		t.Skip("needs an SMTP server: apt-get install python3-aiosmtpd")
 	}
-	s := &Server{Roots: x509.NewCertPool(), mails: make(chan Mail, 100)}
-	args := []string{"-c", script, host, string(mode), s.writeCertificate(t), Password}
+	s := &Server{PEMFile: writeCertificate(t), mails: make(chan Mail, 100)}
+	args := []string{"-c", script, host, string(mode), s.PEMFile, Password}
 	output, stdout := io.Pipe()
 	exited := make(chan struct{})
 	t.Cleanup(func() { output.Close(); <-exited })
@@ -74,10 +75,9 @@ func StartAt(t *testing.T, host string, mode cairn.MailTLS) *Server {
 }
 
 // writeCertificate returns a file with the key and certificate of httptest, which are for 127.0.0.1.
-func (s *Server) writeCertificate(t *testing.T) string {
+func writeCertificate(t *testing.T) string {
 	web := httptest.NewTLSServer(nil)
 	defer web.Close()
-	s.Roots.AddCert(web.Certificate())
 	key, err := x509.MarshalPKCS8PrivateKey(web.TLS.Certificates[0].PrivateKey)
 	if err != nil {
 		t.Fatal(err)

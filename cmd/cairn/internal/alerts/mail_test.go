@@ -1,7 +1,10 @@
 package alerts
 
 import (
+	"errors"
 	"fmt"
+	"net/netip"
+	"net/textproto"
 	"strings"
 	"testing"
 
@@ -10,7 +13,7 @@ import (
 )
 
 func newTestMailer(server *smtptest.Server, mode cairn.MailTLS) mailer {
-	r := mailer{route: cairn.MailRoute{To: []string{"ann@example.com"}, From: "cairn@example.com", Server: server.Address, TLS: mode}, roots: server.Roots}
+	r := mailer{route: cairn.MailRoute{To: []string{"ann@example.com"}, From: "cairn@example.com", Server: server.Address, TLS: mode}}
 	if mode != cairn.MailNoTLS {
 		r.route.User, r.password = "cairn", smtptest.Password
 	}
@@ -23,15 +26,16 @@ func TestMailNeedsTrustedTLSAndLogin(t *testing.T) {
 		edit func(*mailer)
 		err  string
 	}{
-		"STARTTLS":               {mode: cairn.MailStartTLS},
-		"implicit TLS":           {mode: cairn.MailImplicitTLS},
-		"wrong password":         {cairn.MailStartTLS, func(r *mailer) { r.password = "wrong" }, "535"},
-		"untrusted STARTTLS":     {cairn.MailStartTLS, func(r *mailer) { r.roots = nil }, "x509"},
-		"untrusted implicit TLS": {cairn.MailImplicitTLS, func(r *mailer) { r.roots = nil }, "x509"},
-		"no downgrade":           {cairn.MailNoTLS, func(r *mailer) { r.route.TLS = cairn.MailStartTLS }, "does not support STARTTLS"},
+		"STARTTLS":           {mode: cairn.MailStartTLS},
+		"implicit TLS":       {mode: cairn.MailImplicitTLS},
+		"wrong password":     {cairn.MailStartTLS, func(r *mailer) { r.password = "wrong" }, "the login is rejected: SMTP AUTH failed: 535"},
+		"rejected recipient": {cairn.MailNoTLS, func(r *mailer) { r.route.To = []string{"unknown@example.com"} }, "550"},
+		"rejected name":      {cairn.MailNoTLS, func(r *mailer) { r.route.EHLO = "n1" }, "504"},
+		"no downgrade":       {cairn.MailNoTLS, func(r *mailer) { r.route.TLS = cairn.MailStartTLS }, "does not support STARTTLS"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := smtptest.Start(t, test.mode)
+			t.Setenv("SSL_CERT_FILE", server.PEMFile)
 			r := newTestMailer(server, test.mode)
 			if test.edit != nil {
 				test.edit(&r)
@@ -77,6 +81,37 @@ func TestRejectedRecipientBlocksNoOther(t *testing.T) {
 		w.deliver(t.Context(), s)
 		if got := server.Next(t).Headers["Subject"]; got != subject || s.pending != nil || !strings.Contains(fmt.Sprint(w.rejectErr), "550") {
 			t.Errorf("got %q, want %q; pending: %v; error: %v", got, subject, s.pending, w.rejectErr)
+		}
+	}
+}
+
+func TestEHLOIsNameWithDomainOrAddress(t *testing.T) {
+	for name, test := range map[string]struct{ host, address, want string }{
+		"domain":      {"n1.example.com", "192.0.2.1", "n1.example.com"},
+		"no domain":   {"n1", "::ffff:192.0.2.1", "[192.0.2.1]"},
+		"placeholder": {"localhost.localdomain", "192.0.2.1", "[192.0.2.1]"},
+		"IPv6":        {"n1", "fe80::1%eth0", "[IPv6:fe80::1]"},
+	} {
+		if got := chooseEHLO(test.host, netip.MustParseAddr(test.address)); got != test.want {
+			t.Errorf("%s: got %q, want %q", name, got, test.want)
+		}
+	}
+}
+
+func TestOnlyPermanentResponsesAreRejections(t *testing.T) {
+	for name, test := range map[string]struct {
+		response textproto.Error
+		class    error
+		text     string
+	}{
+		"greylisting":   {response: textproto.Error{Code: 450, Msg: "4.2.0 try again"}},
+		"relay":         {textproto.Error{Code: 554, Msg: "5.7.1 Relay access denied"}, errMailRejected, "Relay access denied"},
+		"Microsoft 365": {textproto.Error{Code: 535, Msg: "5.7.139 Authentication unsuccessful"}, errLoginRejected, "port 25"},
+	} {
+		err := classifyResponse(&test.response)
+		if errors.Is(err, errMailRejected) != errors.Is(test.class, errMailRejected) ||
+			errors.Is(err, errLoginRejected) != errors.Is(test.class, errLoginRejected) || !strings.Contains(err.Error(), test.text) {
+			t.Errorf("%s: got %v", name, err)
 		}
 	}
 }

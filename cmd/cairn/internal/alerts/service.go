@@ -38,6 +38,8 @@ type Observation struct {
 	Health     func() Health // is only called if needed, and caches its result
 	// PortFaults are the conditions that may keep the leader from reaching a target.
 	PortFaults []cairn.Condition
+	// LeaderFailures has the errors that the leader has reported, by the name of the target.
+	LeaderFailures map[string]string
 }
 
 // Health is the cluster's verdict with its causes.
@@ -122,7 +124,7 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 	for _, row := range targets {
 		if id := (cairn.LoopID{Loop: cairn.LoopAlert, Instance: row.Name}); workers[id].inbox == nil {
 			r := s.start(ctx, id, row.Ref().String(), &worker{
-				service: s, kind: row.Kind, send: s.newSendFunc(row),
+				service: s, name: row.Name, kind: row.Kind, send: s.newSendFunc(row),
 				shared: stream{ledger: rowLedger{s.Cluster, row}}, own: stream{ledger: s.ledgerFile("alert-" + row.Name)},
 			})
 			r.updatedAt = row.UpdatedAt

@@ -1,15 +1,19 @@
 package alerts
 
 import (
+	"bytes"
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"net/url"
 	"time"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/systemroots"
 	"github.com/cairn-storage/cairn/webhook"
 )
 
@@ -28,7 +32,13 @@ func (s *Service) newSendFunc(row *cairn.Alert) sendFunc {
 		case row.Kind == cairn.AlertMail:
 			return mailer{route: row.Mail, password: secrets.Password}.send(ctx, m)
 		case row.Kind == cairn.AlertHeartbeat:
-			return sendHeartbeat(ctx, secrets.URL)
+			return sendRequest(ctx, http.MethodGet, secrets.URL, nil, nil)
+		case row.Format != "":
+			header, body, err := encode(row.Format, m)
+			if err != nil {
+				return err
+			}
+			return sendRequest(ctx, http.MethodPost, secrets.URL, header, body)
 		}
 		return Webhook{secrets.URL, secrets.SigningSecret}.send(ctx, m)
 	}
@@ -43,10 +53,18 @@ func (send sendFunc) attempt(ctx context.Context, m *Message) error {
 		return nil
 	case ctx.Err() != nil:
 		return errors.New("the target did not respond in time")
+	case errors.As(err, new(x509.UnknownAuthorityError)):
+		return targetError{fmt.Errorf("%w; add its CA to the system's certificates on every node", err)}
 	default:
-		return errors.New(toLine(err.Error(), maxText)) // The target has chosen a part of the text.
+		return targetError{err}
 	}
 }
+
+// targetError is an error whose text a target has chosen in part.
+type targetError struct{ cause error }
+
+func (e targetError) Error() string { return toLine(e.cause.Error(), maxText) }
+func (e targetError) Unwrap() error { return e.cause }
 
 // Webhook is a URL with its signing secret.
 type Webhook struct{ URL, Secret string }
@@ -63,22 +81,25 @@ func (w Webhook) send(ctx context.Context, m *Message) error {
 	return err
 }
 
-func sendHeartbeat(ctx context.Context, address string) error {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, address, nil)
+// sendRequest expects a 2xx status. Its errors never contain the URL, which is secret, or the
+// response's body, which may quote the URL.
+func sendRequest(ctx context.Context, method, address string, header http.Header, body []byte) error {
+	request, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
 	if err != nil {
 		return errors.New("the URL is invalid")
 	}
-	// A redirect may lead to a login page, whose status would pass for success.
-	client := http.Client{CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	maps.Copy(request.Header, header)
+	client := systemroots.NewClient()
+	defer client.CloseIdleConnections()
 	response, err := client.Do(request)
 	if wrapped, ok := errors.AsType[*url.Error](err); ok {
-		return wrapped.Err // The URL is secret.
+		return wrapped.Err
 	} else if err != nil {
 		return err
 	}
 	defer response.Body.Close()
 	if response.StatusCode/100 != 2 {
-		return fmt.Errorf("the monitor responded %s", response.Status)
+		return fmt.Errorf("the receiver responded %s", response.Status)
 	}
 	return nil
 }

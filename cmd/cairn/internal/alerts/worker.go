@@ -3,8 +3,10 @@ package alerts
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
+	"strings"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -15,6 +17,11 @@ const (
 	minRetry      = 2 * time.Second
 	maxRetry      = 30 * time.Second
 	maxCheckRetry = 5 * time.Minute
+	// rejectionPause follows a mail server's rejection. fail2ban blocks an address, which all nodes
+	// may share, after five failures in ten minutes.
+	rejectionPause = 10 * time.Minute
+	// followerDelay lets the leader check a mail server first, and report a rejected login.
+	followerDelay = 22 * time.Second
 
 	heartbeatInterval = time.Minute
 	mailCheckInterval = time.Hour
@@ -40,6 +47,7 @@ type stream struct {
 // worker serves one target. Only its own goroutine uses it, so a target that hangs delays no other.
 type worker struct {
 	service *Service
+	name    string
 	kind    cairn.AlertKind // empty for a webhook of the node's file
 	send    sendFunc
 	// shared is the leader's stream. own has what the leader cannot report, or everything if kind is empty.
@@ -48,6 +56,7 @@ type worker struct {
 	// unreportedSince is the time since which this follower knows of a port fault, and the target does not.
 	unreportedSince time.Time
 
+	startedAt time.Time
 	err       error // of the last attempt
 	failedAt  time.Time
 	triedAt   time.Time
@@ -57,6 +66,9 @@ type worker struct {
 
 // step acts on an observation, and returns why the target fails.
 func (w *worker) step(ctx context.Context, o *Observation) error {
+	if w.startedAt.IsZero() {
+		w.startedAt = time.Now()
+	}
 	if w.kind != cairn.AlertHeartbeat {
 		w.runStreams(ctx, o)
 	}
@@ -65,11 +77,19 @@ func (w *worker) step(ctx context.Context, o *Observation) error {
 	case w.kind == cairn.AlertHeartbeat && o.LeaderTerm != 0:
 		w.contact(ctx, heartbeatInterval)
 	case w.kind == cairn.AlertMail && o.IsVoter: // Any voter may have to send the next message.
-		w.contact(ctx, mailCheckInterval)
+		if !w.leavesCheckToLeader(o) {
+			w.contact(ctx, mailCheckInterval)
+		}
 	default:
 		w.err, w.pause = nil, 0
 	}
 	return cmp.Or(w.err, w.rejectErr, w.own.saveErr, w.shared.saveErr)
+}
+
+// leavesCheckToLeader reports whether a follower must not log in, so that a wrong password fails
+// once, and not once on each voter.
+func (w *worker) leavesCheckToLeader(o *Observation) bool {
+	return o.LeaderTerm == 0 && (time.Since(w.startedAt) < followerDelay || strings.Contains(o.LeaderFailures[w.name], errLoginRejected.Error()))
 }
 
 func (w *worker) contact(ctx context.Context, interval time.Duration) {
@@ -87,6 +107,18 @@ func (w *worker) recordAttempt(err error) {
 		return
 	}
 	w.failedAt, w.pause = w.triedAt, min(max(2*w.pause, minRetry), maxCheckRetry)
+	if errors.Is(err, errLoginRejected) || errors.Is(err, errMailRejected) {
+		w.pause = rejectionPause
+	}
+}
+
+// messagePause returns how long a message waits after the last attempt. A recipient that failed the
+// check must not delay the message to the others.
+func (w *worker) messagePause() time.Duration {
+	if errors.Is(w.err, errLoginRejected) {
+		return w.pause
+	}
+	return min(w.pause, maxRetry)
 }
 
 func (w *worker) runStreams(ctx context.Context, o *Observation) {
@@ -145,7 +177,7 @@ func (w *worker) runStream(ctx context.Context, s *stream, o *Observation, condi
 	if s.pending == nil {
 		w.prepare(s, o, conditions, maySend)
 	}
-	if s.pending != nil && time.Since(w.triedAt) >= min(w.pause, maxRetry) {
+	if s.pending != nil && time.Since(w.triedAt) >= w.messagePause() {
 		w.deliver(ctx, s)
 	}
 	if s.isUnsaved && (s.saveErr == nil || time.Since(s.savedAt) >= maxRetry) {
@@ -162,7 +194,7 @@ func (w *worker) prepare(s *stream, o *Observation, conditions []cairn.Condition
 	if !o.HasQuorum { // No problem is known to have ended.
 		maps.Copy(current, s.reported)
 	}
-	if time.Since(w.failedAt) < ownFailureTime {
+	if w.err != nil || time.Since(w.failedAt) < ownFailureTime {
 		maps.DeleteFunc(current, func(k key, p cairn.Problem) bool {
 			return p.Reason == cairn.LoopAlert.Reason() && s.reported[k].Count == 0
 		})

@@ -137,7 +137,7 @@ func TestOneMessageForEachStartAndEnd(t *testing.T) {
 		"fault during an outage of the target": {hook, []phase{during(30, down).withTargetDown(), during(30).withTargetDown(), during(60)},
 			[]string{"70 unavailable: node_down", "88 healthy again"}},
 		"heartbeat": {cairn.AlertHeartbeat, []phase{during(120, down), noLeader, during(60).asFollower(), during(60).withTargetDown()}, []string{"0 contact", "60 contact"}},
-		"idle mail": {cairn.AlertMail, []phase{during(60).asFollower(), during(3600).asFollower().withTargetDown()}, []string{"0 contact"}},
+		"idle mail": {cairn.AlertMail, []phase{during(60).asFollower(), during(3600).asFollower().withTargetDown()}, []string{"22 contact"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -166,4 +166,48 @@ func TestUnwritableLedgerRepeatsNoMessage(t *testing.T) {
 			t.Errorf("%d messages, and the error %v; want 1, and an error", sent, err)
 		}
 	})
+}
+
+// TestRejectionsAreRepeatedRarely compares the seconds of the attempts in 21 minutes.
+func TestRejectionsAreRepeatedRarely(t *testing.T) {
+	down := []cairn.Condition{newCondition(cairn.KindNode, "n3", cairn.HealthUnavailable, cairn.ReasonNodeDown)}
+	for name, test := range map[string]struct {
+		term        uint64
+		conditions  []cairn.Condition
+		leaderError string
+		err         error
+		want        []float64
+	}{
+		"login of a check":           {term: 1, err: errLoginRejected, want: []float64{0, 600, 1200}},
+		"login of a message":         {term: 1, conditions: down, err: errLoginRejected, want: []float64{0, 600, 1200}},
+		"relay rejects a follower":   {err: errMailRejected, want: []float64{22, 622, 1222}},
+		"leader's login is rejected": {leaderError: "alert/ops: " + errLoginRejected.Error(), err: errLoginRejected},
+		"leader has another fault":   {leaderError: "connection refused", want: []float64{22}},
+		"one recipient is rejected":  {term: 1, conditions: down, err: errMailRejected, want: []float64{0, 30}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var got []float64
+				start, dir := time.Now(), t.TempDir()
+				w := &worker{service: newTestService(), name: "ops", kind: cairn.AlertMail, send: func(_ context.Context, m *Message) error {
+					if got = append(got, time.Since(start).Seconds()); m != nil && errors.Is(test.err, errMailRejected) {
+						return nil
+					}
+					return test.err
+				}}
+				w.shared.ledger, w.own.ledger = fileLedger(filepath.Join(dir, "shared")), fileLedger(filepath.Join(dir, "own"))
+				o := &Observation{
+					HasQuorum: true, IsVoter: true, LeaderTerm: test.term, LeaderFailures: map[string]string{"ops": test.leaderError},
+					Health: func() Health { return Health{Conditions: test.conditions} },
+				}
+				for range 21 * time.Minute / pollInterval {
+					_ = w.step(t.Context(), o)
+					time.Sleep(pollInterval)
+				}
+				if !slices.Equal(got, test.want) {
+					t.Errorf("attempts at %v, want %v", got, test.want)
+				}
+			})
+		})
+	}
 }

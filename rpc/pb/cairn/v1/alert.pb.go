@@ -35,7 +35,9 @@ type Alert struct {
 	// Time of the last change (RFC 3339).
 	UpdatedAt string `protobuf:"bytes,5,opt,name=updated_at,json=updatedAt,proto3" json:"updated_at,omitempty"`
 	// The error of each node that cannot reach the target.
-	Failures      []string `protobuf:"bytes,6,rep,name=failures,proto3" json:"failures,omitempty"`
+	Failures []string `protobuf:"bytes,6,rep,name=failures,proto3" json:"failures,omitempty"`
+	// slack, teams or ntfy, for a webhook. It is empty for Cairn's own JSON.
+	Format        string `protobuf:"bytes,7,opt,name=format,proto3" json:"format,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -112,6 +114,13 @@ func (x *Alert) GetFailures() []string {
 	return nil
 }
 
+func (x *Alert) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 // AlertMail specifies how mail is sent. Each text has at most 254 bytes.
 type AlertMail struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -124,7 +133,10 @@ type AlertMail struct {
 	// starttls, implicit or none. The default is implicit on port 465, and starttls otherwise.
 	Tls string `protobuf:"bytes,4,opt,name=tls,proto3" json:"tls,omitempty"`
 	// Name for the login, if the server needs one.
-	User          string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	User string `protobuf:"bytes,5,opt,name=user,proto3" json:"user,omitempty"`
+	// Domain name with which the nodes greet the server. The default is a node's host name if that
+	// has a domain, or else its address.
+	Ehlo          string `protobuf:"bytes,6,opt,name=ehlo,proto3" json:"ehlo,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,6 +206,13 @@ func (x *AlertMail) GetUser() string {
 	return ""
 }
 
+func (x *AlertMail) GetEhlo() string {
+	if x != nil {
+		return x.Ehlo
+	}
+	return ""
+}
+
 // AddAlertRequest has exactly one of mail, webhook_url and heartbeat_url.
 type AddAlertRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -208,7 +227,9 @@ type AddAlertRequest struct {
 	// Posts the changes to this URL, of at most 2048 bytes.
 	WebhookUrl string `protobuf:"bytes,5,opt,name=webhook_url,json=webhookUrl,proto3" json:"webhook_url,omitempty"`
 	// Requests this URL, of at most 2048 bytes, every minute while the cluster has a leader.
-	HeartbeatUrl  string `protobuf:"bytes,6,opt,name=heartbeat_url,json=heartbeatUrl,proto3" json:"heartbeat_url,omitempty"`
+	HeartbeatUrl string `protobuf:"bytes,6,opt,name=heartbeat_url,json=heartbeatUrl,proto3" json:"heartbeat_url,omitempty"`
+	// slack, teams or ntfy, if webhook_url belongs to that service. The default is Cairn's own JSON.
+	Format        string `protobuf:"bytes,7,opt,name=format,proto3" json:"format,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -285,12 +306,20 @@ func (x *AddAlertRequest) GetHeartbeatUrl() string {
 	return ""
 }
 
+func (x *AddAlertRequest) GetFormat() string {
+	if x != nil {
+		return x.Format
+	}
+	return ""
+}
+
 // AddAlertResponse holds the target.
 type AddAlertResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The target.
 	Alert *Alert `protobuf:"bytes,1,opt,name=alert,proto3" json:"alert,omitempty"`
 	// The secret that signs the requests of a webhook. Replacing the webhook does not change it.
+	// It is empty if the webhook has a format.
 	SigningSecret string `protobuf:"bytes,2,opt,name=signing_secret,json=signingSecret,proto3" json:"signing_secret,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -620,7 +649,7 @@ var File_cairn_v1_alert_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_alert_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/alert.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xa7\x01\n" +
+	"\x14cairn/v1/alert.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xbf\x01\n" +
 	"\x05Alert\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12'\n" +
@@ -628,13 +657,15 @@ const file_cairn_v1_alert_proto_rawDesc = "" +
 	"\x04host\x18\x04 \x01(\tR\x04host\x12\x1d\n" +
 	"\n" +
 	"updated_at\x18\x05 \x01(\tR\tupdatedAt\x12\x1a\n" +
-	"\bfailures\x18\x06 \x03(\tR\bfailures\"m\n" +
+	"\bfailures\x18\x06 \x03(\tR\bfailures\x12\x16\n" +
+	"\x06format\x18\a \x01(\tR\x06format\"\x81\x01\n" +
 	"\tAlertMail\x12\x0e\n" +
 	"\x02to\x18\x01 \x03(\tR\x02to\x12\x16\n" +
 	"\x06server\x18\x02 \x01(\tR\x06server\x12\x12\n" +
 	"\x04from\x18\x03 \x01(\tR\x04from\x12\x10\n" +
 	"\x03tls\x18\x04 \x01(\tR\x03tls\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\tR\x04user\"\xef\x01\n" +
+	"\x04user\x18\x05 \x01(\tR\x04user\x12\x12\n" +
+	"\x04ehlo\x18\x06 \x01(\tR\x04ehlo\"\x87\x02\n" +
 	"\x0fAddAlertRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12'\n" +
@@ -642,7 +673,8 @@ const file_cairn_v1_alert_proto_rawDesc = "" +
 	"\bpassword\x18\x04 \x01(\tB\x03\x80\x01\x01R\bpassword\x12$\n" +
 	"\vwebhook_url\x18\x05 \x01(\tB\x03\x80\x01\x01R\n" +
 	"webhookUrl\x12(\n" +
-	"\rheartbeat_url\x18\x06 \x01(\tB\x03\x80\x01\x01R\fheartbeatUrl\"e\n" +
+	"\rheartbeat_url\x18\x06 \x01(\tB\x03\x80\x01\x01R\fheartbeatUrl\x12\x16\n" +
+	"\x06format\x18\a \x01(\tR\x06format\"e\n" +
 	"\x10AddAlertResponse\x12%\n" +
 	"\x05alert\x18\x01 \x01(\v2\x0f.cairn.v1.AlertR\x05alert\x12*\n" +
 	"\x0esigning_secret\x18\x02 \x01(\tB\x03\x80\x01\x01R\rsigningSecret\"7\n" +
