@@ -40,7 +40,7 @@ build: GOFLAGS := $(RELEASE_FLAGS)
 # The compiler and the unit tests are faster if they collect garbage less often.
 build test race sweep bugs histories: export GOGC ?= 300
 
-.PHONY: all help build packages packages-test guest-test image kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored tempest-writable generate clean FORCE
+.PHONY: all help build packages packages-test guest-test image release apt-test kubernetes-tools test-kubernetes bench-kubernetes kubernetes-suite demo test test-all test-root race lint lint-go lint-api lint-scripts lint-workflows lint-console sweep system system-servers console-test upgrade chaos costs month failpoints histories replay-virtual virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real two-servers-pauses bugs lab lab-test reboots-test lab-sweep lab-bench lab-shell record bench bench-check bench-ceph bench-shares bench-snapshots scale fuzz smbtorture smbtorture-mirrored openstack tempest tempest-mirrored tempest-writable generate clean FORCE
 
 all: build
 
@@ -55,6 +55,13 @@ packages: ## build deb, rpm and tar in bin/packages; ARCH selects amd64 or arm64
 
 image: build ## build the image of the CSI driver as bin/cairn-image.tar; IMAGE is its name
 	deploy/kubernetes/image bin/cairn bin/cairn-image.tar $(IMAGE)
+
+release: ## build the signed apt repository and the image in RELEASE_DIR; needs SIGNING_KEY and APT_URL
+	@deploy/packages/release '$(or $(RELEASE_DIR),bin/release)' '$(SIGNING_KEY)' '$(APT_URL)' $(IMAGE)
+
+apt-test: ## install and upgrade the deb from a signed repository with apt (root)
+	deploy/packages/build "$$(dpkg --print-architecture)"
+	deploy/packages/test-repository bin/packages/cairn_*.deb
 
 kubernetes-tools: ## download Kubernetes and build its sidecars, once (needs micromamba)
 	deploy/kubernetes/test/cluster prepare
@@ -87,7 +94,7 @@ test: ## run the unit tests; UNIT selects packages
 test-all: ## run every check at full depth, with a new seed unless SEED is set (root, several hours)
 	@seed=$(or $(SEED),$$(($$(od -An -N3 -tu4 /dev/urandom) + 1))); echo "test-all: SEED=$$seed"; status=0; \
 	for check in lint test test-root 'race CHECKS=100 NATIVE=^$$$$' sweep histories virtual operations lasting lasting-pairs lasting-real two-servers two-servers-real system demo $(RELEASES:%='upgrade FROM=%') chaos failpoints 'costs RUN=ext4' month \
-	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' guest-test test-kubernetes bench-check lab-test reboots-test lab-sweep; do \
+	    'bugs BUGS=all' smbtorture 'openstack TESTS=all' apt-test packages-test 'packages-test DEBIAN=trixie' 'packages-test DEBIAN=mixed' guest-test test-kubernetes bench-check lab-test reboots-test lab-sweep; do \
 	  $(MAKE) $$check SEED=$$seed CAIRN_SEED=$$seed RAPID_SEED=$$seed || { status=1; failed="$$failed [$$check]"; }; \
 	done; \
 	[ $$status = 0 ] || echo "test-all: failed with SEED=$$seed:$$failed"; exit $$status
@@ -101,7 +108,7 @@ race: bin/.race/overlay.json ## run the unit tests under the race detector, with
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
 	  $(GOTEST) -race -overlay $< -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
-lint: lint-scripts lint-console lint-api lint-go ## run all linters
+lint: lint-scripts lint-workflows lint-console lint-api lint-go ## run all linters
 
 lint-go: ## check formatting, comment width, seeds and row comparisons, and run golangci-lint
 	@test -z "$$(gofmt -l $$(git ls-files '*.go'))" || { gofmt -l $$(git ls-files '*.go'); echo "gofmt: the files above are not formatted"; exit 1; }
@@ -118,6 +125,9 @@ lint-api: ## check the style of the API, and compatibility with the releases
 
 lint-scripts: ## run shellcheck
 	shellcheck $(SCRIPTS)
+
+lint-workflows: ## run actionlint
+	$(GO) tool -modfile=tools/actionlint.mod actionlint
 
 lint-console: tools/console/node_modules ## run ESLint and TypeScript's check of the JSDoc types (needs npm)
 	$</.bin/eslint -c tools/console/eslint.config.js console/web

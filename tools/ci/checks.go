@@ -109,6 +109,9 @@ func suites(t *tree) []suite {
 		{check: check{name: "reboots", args: []string{"reboots-test"}, prepare: "lab", retry: retryAll, isScript: true}, shards: 2, own: []string{
 			"rpc/attach", "deploy/lab/reboots", "deploy/lab/reboots-guest",
 		}, uses: []string{server, "deploy/lab/image", "deploy/packages/cairn.service"}},
+		{check: check{name: "apt", args: []string{"apt-test"}, isScript: true}, own: []string{"deploy/packages", "docs/operations/install.md"}, uses: []string{
+			server, "deploy/kubernetes/oci.sh",
+		}},
 		debSuite("bookworm"), debSuite("trixie"), debSuite("mixed"),
 		guestSuite("disks"), guestSuite("pair"), guestSuite("three"),
 		{check: check{name: "kubernetes", args: []string{"test-kubernetes"}, prepare: "kubernetes-tools", retry: retryAll}, uses: []string{server, "LICENSE"}, own: []string{
