@@ -269,6 +269,7 @@ func commandCases() []commandCase {
 
 		{role: clusterReader, line: "cluster status"},
 		{role: administrator, line: "cluster leader transfer --dry-run", eventually: true},
+		{role: administrator, line: "cluster restart --dry-run", eventually: true},
 		{role: administrator, line: "cluster network set 10.9.0.0/30 --dry-run"},
 		{role: clusterReader, line: "cluster network show"},
 		{role: administrator, line: "cluster network remove --dry-run"},

@@ -47,6 +47,7 @@ func TestUpgrade(t *testing.T) {
 		{"AfterCrash", "0.5.0", testUpgradeAfterCrash},
 		{"Witness", "0.5.0", testUpgradeWitness},
 		{"Growth", "0.5.0", testUpgradeGrowth},
+		{"ClusterRestart", "0.5.0", testUpgradeByClusterRestart},
 	} {
 		if slices.Contains(included, c.since) {
 			t.Run(c.name, func(t *testing.T) {

@@ -273,6 +273,10 @@ var methods = map[string]methodPolicy{
 	pb.NodeService_RemoveNode_FullMethodName:    {cairn.UserAdmin, scopeCluster, leaderChange},
 	pb.NodeService_CheckNodeStop_FullMethodName: {cairn.UserReader, scopeCluster, localRead},
 
+	pb.NodeService_GetNodeRestart_FullMethodName: {cairn.UserOperator, scopeCluster, localRead},
+	pb.NodeService_SetNodeRestart_FullMethodName: {cairn.UserOperator, scopeCluster, localChange},
+	pb.NodeService_RestartNode_FullMethodName:    {cairn.UserOperator, scopeCluster, leaderChange},
+
 	pb.PoolService_ListPools_FullMethodName:        {cairn.UserReader, scopeCluster, leaderRead},
 	pb.PoolService_GetPool_FullMethodName:          {cairn.UserReader, scopeCluster, leaderRead},
 	pb.PoolService_FreezePool_FullMethodName:       {cairn.UserOperator, scopeCluster, leaderChange},

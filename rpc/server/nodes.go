@@ -265,15 +265,11 @@ func (s *nodeService) RemoveNode(ctx context.Context, req *pb.RemoveNodeRequest)
 // CheckNodeStop reports whether a node can be stopped without losing quorum or making shares
 // unavailable.
 func (s *nodeService) CheckNodeStop(ctx context.Context, req *pb.CheckNodeStopRequest) (*pb.CheckNodeStopResponse, error) {
-	v, err := s.viewForRead(ctx, nil)
+	v, n, err := s.readNode(ctx, req.GetNode())
 	if err != nil {
 		return nil, err
 	}
-	n, err := findNode(v, req.GetNode())
-	if err != nil {
-		return nil, err
-	}
-	reasons := append(describeNodeStopImpact(v, n, s.cfg.Membership.Status()), s.describeBoundClients(ctx, v, n)...)
+	reasons := append(describeNodeStopImpact(v, n, s.cfg.Membership.Status(), false), s.describeBoundClients(ctx, v, n)...)
 	return &pb.CheckNodeStopResponse{Ok: len(reasons) == 0, Reasons: truncateToMessageLimit(reasons)}, nil
 }
 
@@ -302,15 +298,16 @@ func checkRemovalKeepsQuorum(v *fsm.View, n *cairn.Node, raft Status) error {
 	return nil
 }
 
-// describeNodeStopImpact returns one line for each consequence of stopping the node now.
-func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status) (reasons []string) {
+// describeNodeStopImpact returns one line for each consequence of stopping the node now. With
+// isClean, it omits the shares that the server would hand over.
+func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status, isClean bool) (reasons []string) {
 	voters, left := countVoters(v, n, raft)
 	if need := voters/2 + 1; raft.raftRole(n.ID) != "non-voter" && left < need {
 		reasons = append(reasons, fmt.Sprintf("quorum: %d of %d voters would be left and connected, and %d are needed to change anything", left, voters, need))
 	}
 	keepsQuorum := len(reasons) == 0
 	for _, s := range sharesOnNode(v, n.ID) {
-		if r := v.Replica(s.Active); r != nil && r.Node == n.ID {
+		if r := v.Replica(s.Active); r != nil && r.Node == n.ID && !(isClean && keepsQuorum && handover.CanHandOverAtStop(v, s, n.ID)) {
 			reasons = append(reasons, fmt.Sprintf("%s %s/%s: is served by this node and %s", s.Ref().Kind, s.Project, s.Name, describeLossOfActive(v, s, n.ID, keepsQuorum)))
 		}
 		if copies, isNeeded := handover.CopiesWithoutNode(v, s.ID, n.ID); isNeeded {

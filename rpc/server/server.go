@@ -189,6 +189,8 @@ type Config struct {
 	TestAlert func(context.Context, *cairn.Alert) error
 	// CheckUnlock makes a node run its unlock command. If it is nil, the cluster cannot be locked.
 	CheckUnlock func(context.Context, cairn.NodeID, *peerv1.CheckUnlockRequest) (*peerv1.CheckUnlockResponse, error)
+	// ControlRestart calls a node's RestartService. If it is nil, no node can be restarted.
+	ControlRestart func(context.Context, cairn.NodeID, *peerv1.ControlRestartRequest) (*peerv1.ControlRestartResponse, error)
 	// LastKnown returns the newest state that the node can derive without a leader. May be nil.
 	LastKnown func() (*fsm.View, Status, error)
 	// Interceptors wrap every unary call, outside the server's own interceptors. May be nil.
@@ -252,8 +254,8 @@ type Server struct {
 	timeouts                       timeouts
 	passwords                      *password.Checker
 	downloads, backupReads, copies downloadSlots
-	// addingRepository is a lock that a request can stop waiting for.
-	addingRepository chan struct{}
+	// addingRepository and restartingNode are locks that a request can stop waiting for.
+	addingRepository, restartingNode chan struct{}
 	// stopping is closed by EndEventStreams.
 	stopping chan struct{}
 
@@ -293,7 +295,7 @@ func New(cfg Config) *Server {
 		request: 30 * time.Second, authCheck: 5 * time.Second, slowCall: time.Second, slowReader: 10 * time.Second, keepalive: 5 * time.Second,
 		stall: time.Minute,
 	}}
-	s.stopping = make(chan struct{})
+	s.stopping, s.restartingNode = make(chan struct{}), make(chan struct{}, 1)
 	s.buildInterceptorChains()
 	s.registerServices(s.endpoints)
 	return s

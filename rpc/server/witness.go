@@ -20,7 +20,7 @@ func (s *Server) checkWitnessLimits(ctx context.Context) error {
 	switch {
 	case !who.isWitness && !s.cfg.IsWitness, isHealthMethod(method), strings.HasPrefix(method, "/"+peerv1.PeerService_ServiceDesc.ServiceName+"/"):
 		return nil
-	case !who.isWitness && method == peerv1.LockService_CheckUnlock_FullMethodName:
+	case !who.isWitness && (method == peerv1.LockService_CheckUnlock_FullMethodName || method == peerv1.RestartService_ControlRestart_FullMethodName):
 		return nil
 	case !s.cfg.IsWitness:
 		return fmt.Errorf("%s: is a witness, and may not call %s: %w", who, method, cairn.ErrDenied)

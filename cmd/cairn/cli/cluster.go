@@ -45,7 +45,7 @@ var memberView = view[*pb.Member]{
 
 func (a *App) newClusterCmd() *cobra.Command {
 	leader := a.newParentCommand("leader", "Raft leadership", a.newLeaderTransferCmd())
-	return a.newParentCommand("cluster", "Cluster setup, status, backup and recovery", a.newClusterInitCmd(), a.newClusterUndoInitCmd(), a.newClusterAdminCmd(), a.newClusterStatusCmd(), a.newClusterRecoverCmd(), a.newClusterBackupCmd(),
+	return a.newParentCommand("cluster", "Cluster setup, status, backup and recovery", a.newClusterInitCmd(), a.newClusterUndoInitCmd(), a.newClusterAdminCmd(), a.newClusterStatusCmd(), a.newClusterRestartCmd(), a.newClusterRecoverCmd(), a.newClusterBackupCmd(),
 		a.newClusterBackupScheduleCmd(), a.newClusterRestoreCmd(), a.newClusterRebuildCmd(), a.newClusterConfirmRestoreCmd(), a.newClusterCACmd(),
 		a.newClusterRotateKeyCmd(), a.newClusterLockCmd(), a.newClusterLockStatusCmd(), a.newRecoveryPassphraseCmd(), a.newClusterNetworkCmd(), leader)
 }

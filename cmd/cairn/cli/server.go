@@ -15,8 +15,12 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/dev"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/restart"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 )
+
+// exitRestart is EX_TEMPFAIL of sysexits.h. It makes the packaged unit start the server again.
+const exitRestart = 75
 
 // newLocalCommand sets up cmd to run on this machine with the server configuration from --config.
 func (a *App) newLocalCommand(cmd *cobra.Command, args []arg, run func(ctx context.Context, cfg node.Config, args []string) error) *cobra.Command {
@@ -54,6 +58,7 @@ func loadServerConfig(path string) (node.Config, error) {
 
 func (a *App) newServerCmd() *cobra.Command {
 	var check, loadModules bool
+	var commandVersion uint32
 	cmd := a.newLocalCommandWithPath(&cobra.Command{
 		Use: "server", Short: "Run a node of the cluster", Example: "  cairn server --config /etc/cairn/cairn.toml\n  cairn server --check --config /etc/cairn/cairn.toml",
 		Long: `Run a node of the cluster until SIGTERM or SIGINT stops it. Before the first start, make the machine a member with cairn cluster
@@ -70,8 +75,11 @@ server itself lacks the capability to load modules.`,
 			return node.LoadModules(ctx, cfg)
 		}
 		path, err := filepath.Abs(path) // Make the path absolute, because the server changes its working directory.
+		supervisor := node.SupervisorFromEnv(a.Getenv)
 		if err == nil && a.prepareServer != nil {
-			err = a.prepareServer()
+			if supervisor, err = supervisor.WithRestart(os.Args[0], path); err == nil {
+				err = a.prepareServer()
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("server: %w", err)
@@ -79,7 +87,10 @@ server itself lacks the capability to load modules.`,
 		hangups := make(chan os.Signal, 1)
 		signal.Notify(hangups, syscall.SIGHUP)
 		defer signal.Stop(hangups)
-		err = node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, node.SupervisorFromEnv(a.Getenv))
+		err = node.Run(ctx, cfg, node.Drivers(), a.Stderr, hangups, func() (node.Config, error) { return node.LoadConfig(path) }, supervisor)
+		if errors.Is(err, node.ErrRestart) {
+			return &exitCodeError{code: exitRestart}
+		}
 		if errors.Is(err, cairn.ErrInUse) && !strings.Contains(err.Error(), "; ") {
 			return fmt.Errorf("%w; stop the server that uses it, or change the configuration; if a killed server still waits for a hung disk, repair that or reboot", err)
 		}
@@ -87,10 +98,15 @@ server itself lacks the capability to load modules.`,
 	})
 	cmd.Flags().BoolVar(&check, "check", false, "check the configuration and exit without starting a server")
 	cmd.Flags().BoolVar(&loadModules, "load-modules", false, "load the kernel modules that the configuration needs, and exit")
+	cmd.Flags().Uint32Var(&commandVersion, restart.VersionFlag, 0, "fail unless this program supports the command version")
+	cmd.Flag(restart.VersionFlag).Hidden = true // A server passes it to the program that will replace it.
 	serve := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if check && loadModules {
 			return usagef("server: --check changes nothing, so it cannot be combined with --load-modules")
+		}
+		if err := node.CheckCommandVersion(commandVersion); err != nil {
+			return err
 		}
 		if path := cmd.Flag("config").Value.String(); check && path != "" {
 			return a.checkConfiguration(cmd.Context(), path)

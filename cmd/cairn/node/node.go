@@ -29,6 +29,7 @@ import (
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/connections"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/nodepools"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/restart"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/settings"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/unlock"
 	"github.com/cairn-storage/cairn/console"
@@ -85,6 +86,7 @@ type Node struct {
 	alerts       *alerts.Service
 	failover     *leader.Leader
 	lock         *unlock.Service
+	restarts     *restart.Service
 	grpc         *grpc.Server
 	http         *http.Server
 	httpListener net.Listener // listener of the HTTP server
@@ -175,6 +177,7 @@ func (n *Node) openClusterMember(ctx context.Context, patience int) error {
 	n.member, n.free = n.core.Member, n.core.Free
 	n.recordRun()
 	n.openLockService()
+	n.restarts = restart.NewService(config.DataDir, n.member)
 	return nil
 }
 
@@ -242,6 +245,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	}
 	config.Limiter, config.Interceptors = limits, []grpc.UnaryServerInterceptor{retryAfterPoolsPublished(n.member)}
 	config.TestAlert, config.LastKnown, config.CheckUnlock = n.testAlert, n.lastKnownState, n.checkUnlock
+	config.ControlRestart = n.controlRestart
 	config.Audit, config.Trace, config.Logger, config.Registry = n.audit.Write, n.traces.Call, admission.NewRateLimitedLogger(n.logger, "api"), registry
 	api := server.New(config)
 	if n.alerts, err = n.newAlertService(api); err != nil {
@@ -267,6 +271,7 @@ func (n *Node) createComponents(ctx context.Context) error {
 	peerv1.RegisterBackupServiceServer(n.grpc, backups)
 	peerv1.RegisterConfigServiceServer(n.grpc, configService{node: n})
 	peerv1.RegisterLockServiceServer(n.grpc, n.lock)
+	peerv1.RegisterRestartServiceServer(n.grpc, n.restarts)
 	n.connections = n.newConnectionTracker()
 	peerv1.RegisterConnectionServiceServer(n.grpc, connectionService{node: n})
 	peerv1.RegisterConsoleServiceServer(n.grpc, &console.Logins{Console: n.console})

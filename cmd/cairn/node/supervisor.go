@@ -15,11 +15,13 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/restart"
 )
 
 // Run runs a server until ctx is cancelled or a fatal error occurs. It logs to out. On each signal
 // from hangups it calls read and reloads the configuration. It sends readiness, watchdog and stop
-// notifications to the supervisor.
+// notifications to the supervisor. After a requested restart, it returns ErrRestart or replaces the
+// process.
 func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io.Writer, hangups <-chan os.Signal, read func() (Config, error), supervisor Supervisor) error {
 	var flusherErr error
 	if !IsWitness(config) { // A witness has little memory, and serves no I/O.
@@ -43,6 +45,24 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 		logger.Warn("cannot run as an I/O flusher", "error", flusherErr)
 	}
 	n.level, n.lock.Command = level, command
+	err = n.serveUnder(ctx, supervisor, hangups, read)
+	if !n.restarts.IsRequested() || ctx.Err() != nil {
+		return err
+	}
+	if err != nil { // The next server recovers as after a crash.
+		n.logger.Warn("restart: the stop was not clean", "error", err)
+	}
+	return supervisor.startAgain()
+}
+
+// serveUnder is Serve with reloads, restarts, and notifications to the supervisor.
+func (n *Node) serveUnder(ctx context.Context, supervisor Supervisor, hangups <-chan os.Signal, read func() (Config, error)) error {
+	serving, stop := n.allowRestart(ctx, supervisor, read)
+	defer stop()
+	if supervisor.restartsServer { // Otherwise the supervisor must not take a restart for a stop.
+		ctx = serving
+	}
+	defer context.AfterFunc(ctx, func() { _ = supervisor.Notify("STOPPING=1") })()
 	ctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
 	defer background.Wait()
@@ -57,7 +77,6 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 		}
 	})
 	background.Go(func() { supervisor.runWatchdog(ctx, func() { n.member.View() }) })
-	context.AfterFunc(ctx, func() { _ = supervisor.Notify("STOPPING=1") })
 	background.Go(func() {
 		for {
 			select {
@@ -73,7 +92,7 @@ func Run(ctx context.Context, config Config, drivers map[string]OpenPool, out io
 			}
 		}
 	})
-	return n.Serve(ctx)
+	return n.Serve(serving)
 }
 
 // ballast is the size of an unused allocation that makes the garbage collector run less often.
@@ -90,12 +109,15 @@ type Supervisor struct {
 	Watchdog time.Duration
 
 	journalStream string // device and inode of the connection to the journal, as "8:1234"
+
+	program        *restart.Program // nil if the server cannot restart itself
+	restartsServer bool             // whether the supervisor starts the server again after ErrRestart
 }
 
 // SupervisorFromEnv reads the supervisor's settings from the environment variables that systemd
 // sets.
 func SupervisorFromEnv(getenv func(string) string) Supervisor {
-	s := Supervisor{Socket: getenv("NOTIFY_SOCKET"), journalStream: getenv("JOURNAL_STREAM")}
+	s := Supervisor{Socket: getenv("NOTIFY_SOCKET"), journalStream: getenv("JOURNAL_STREAM"), restartsServer: getenv("CAIRN_RESTART") == "exit"}
 	micros, err := strconv.ParseInt(getenv("WATCHDOG_USEC"), 10, 64)
 	if pid := getenv("WATCHDOG_PID"); err == nil && (pid == "" || pid == strconv.Itoa(os.Getpid())) {
 		s.Watchdog = time.Duration(micros) * time.Microsecond
@@ -145,7 +167,10 @@ func (s Supervisor) runWatchdog(ctx context.Context, probe func()) {
 // becomeIOFlusher protects the volumes that this node both serves and uses. It must precede the
 // opening of pools, which test whether quotas limit this process.
 func becomeIOFlusher(config Config) error {
+	return errors.Join(process.SetIOFlusher(), process.DropResourceCapability(runsResize2fs(config)))
+}
+
+func runsResize2fs(config Config) bool {
 	config, _ = config.WithAddedPools() // Open reports the error.
-	runsResize2fs := slices.ContainsFunc(config.Pools, func(p PoolConfig) bool { return p.LVM != nil && p.LVM.FileSystem != "" })
-	return errors.Join(process.SetIOFlusher(), process.DropResourceCapability(runsResize2fs))
+	return slices.ContainsFunc(config.Pools, func(p PoolConfig) bool { return p.LVM != nil && p.LVM.FileSystem != "" })
 }

@@ -65,6 +65,7 @@ func (n *Node) openWitness(ctx context.Context, patience int) error {
 	api.Register(n.grpc)
 	n.member.RegisterPeer(n.grpc)
 	peerv1.RegisterLockServiceServer(n.grpc, n.lock)
+	peerv1.RegisterRestartServiceServer(n.grpc, n.restarts)
 	return nil
 }
 

@@ -136,14 +136,9 @@ func isTakingSnapshot(view *fsm.View, s *cairn.Share) bool {
 	return false
 }
 
-// findTargets returns the standbys that could take over, the best first. A share whose clients cannot
-// follow has none, because they continue only if it is still here after a restart.
+// findTargets returns the standbys that could take over, the best first.
 func (s *stop) findTargets(view *fsm.View, row *cairn.Share) []policy.Candidate {
-	if !wouldFailOver(view, row) || row.Server == "" && !policy.CanClientsFollow(view, row) {
-		return nil
-	}
-	// Clients would wait at the target too, and NFS clients would spend their grace period on that.
-	if _, isNeeded := handover.CopiesWithoutNode(view, row.ID, s.self); isNeeded {
+	if !handover.CanHandOverAtStop(view, row, s.self) {
 		return nil
 	}
 	untried := slices.DeleteFunc(policy.Candidates(view, row), func(to policy.Candidate) bool { return !to.IsReady() || s.tried[attemptOf(row, to.Node.ID)] })

@@ -1,7 +1,11 @@
 package process
 
 import (
+	"bytes"
 	"fmt"
+	"os"
+	"strconv"
+	"strings"
 	"syscall"
 	"unsafe"
 
@@ -12,7 +16,7 @@ import (
 // wait for the writeback of pages that only this process can write. The flag belongs to a thread;
 // new threads and children inherit it.
 func SetIOFlusher() error {
-	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 {
+	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0, 0); errno != 0 && !isIOFlusher() {
 		remedy := "grant CAP_SYS_RESOURCE"
 		if errno == syscall.ENOTSUP { // With cgo, Go does not know all threads.
 			remedy = "build Cairn with CGO_ENABLED=0"
@@ -20,6 +24,19 @@ func SetIOFlusher() error {
 		return fmt.Errorf("I/O flusher flag: %w; %s, or volumes that this machine uses can hang when its memory is short", errno, remedy)
 	}
 	return nil
+}
+
+// isIOFlusher finds the flag that a server has inherited from the one that it has replaced.
+// PR_GET_IO_FLUSHER would need the capability, which that server has dropped.
+func isIOFlusher() bool {
+	const flusherFlags = 0x80000 | 0x100000 // PF_MEMALLOC_NOIO and PF_LOCAL_THROTTLE
+	stat, err := os.ReadFile("/proc/self/stat")
+	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	if err != nil || len(fields) < 7 { // The caller then warns.
+		return false
+	}
+	flags, err := strconv.ParseUint(fields[6], 10, 32)
+	return err == nil && flags&flusherFlags == flusherFlags
 }
 
 // DropResourceCapability gives up CAP_SYS_RESOURCE, which exempts a process from the quotas of

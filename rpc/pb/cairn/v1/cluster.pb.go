@@ -5053,6 +5053,373 @@ func (x *CheckNodeStopResponse) GetReasons() []string {
 	return nil
 }
 
+// GetNodeRestartRequest names a node.
+type GetNodeRestartRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Name or ID of the node.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// If true, the node runs the installed program to check that it could start, and the response has
+	// installed_version and interruptions. A failed check is an error.
+	Check         bool `protobuf:"varint,2,opt,name=check,proto3" json:"check,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeRestartRequest) Reset() {
+	*x = GetNodeRestartRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeRestartRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeRestartRequest) ProtoMessage() {}
+
+func (x *GetNodeRestartRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeRestartRequest.ProtoReflect.Descriptor instead.
+func (*GetNodeRestartRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+}
+
+func (x *GetNodeRestartRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *GetNodeRestartRequest) GetCheck() bool {
+	if x != nil {
+		return x.Check
+	}
+	return false
+}
+
+// GetNodeRestartResponse describes the node's server.
+type GetNodeRestartResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// One of: none (no rolling restart is recorded), due, done. A start turns due into done.
+	State string `protobuf:"bytes,1,opt,name=state,proto3" json:"state,omitempty"`
+	// Identifies this run of the server.
+	RunId string `protobuf:"bytes,2,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// True if the server has registered with the cluster, and is not stopping.
+	Ready bool `protobuf:"varint,3,opt,name=ready,proto3" json:"ready,omitempty"`
+	// True if the program or the configuration file has changed since the server started.
+	Outdated bool `protobuf:"varint,4,opt,name=outdated,proto3" json:"outdated,omitempty"`
+	// Version of the running program.
+	Version string `protobuf:"bytes,5,opt,name=version,proto3" json:"version,omitempty"`
+	// With check: version of the program that a restart would run.
+	InstalledVersion string `protobuf:"bytes,6,opt,name=installed_version,json=installedVersion,proto3" json:"installed_version,omitempty"`
+	// With check: one line for each interruption that the handover of a clean stop cannot avoid.
+	Interruptions []string `protobuf:"bytes,7,rep,name=interruptions,proto3" json:"interruptions,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *GetNodeRestartResponse) Reset() {
+	*x = GetNodeRestartResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *GetNodeRestartResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*GetNodeRestartResponse) ProtoMessage() {}
+
+func (x *GetNodeRestartResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use GetNodeRestartResponse.ProtoReflect.Descriptor instead.
+func (*GetNodeRestartResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+}
+
+func (x *GetNodeRestartResponse) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+func (x *GetNodeRestartResponse) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *GetNodeRestartResponse) GetReady() bool {
+	if x != nil {
+		return x.Ready
+	}
+	return false
+}
+
+func (x *GetNodeRestartResponse) GetOutdated() bool {
+	if x != nil {
+		return x.Outdated
+	}
+	return false
+}
+
+func (x *GetNodeRestartResponse) GetVersion() string {
+	if x != nil {
+		return x.Version
+	}
+	return ""
+}
+
+func (x *GetNodeRestartResponse) GetInstalledVersion() string {
+	if x != nil {
+		return x.InstalledVersion
+	}
+	return ""
+}
+
+func (x *GetNodeRestartResponse) GetInterruptions() []string {
+	if x != nil {
+		return x.Interruptions
+	}
+	return nil
+}
+
+// SetNodeRestartRequest has the new state.
+type SetNodeRestartRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name or ID of the node.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// One of: none, due, done.
+	State         string `protobuf:"bytes,3,opt,name=state,proto3" json:"state,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetNodeRestartRequest) Reset() {
+	*x = SetNodeRestartRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetNodeRestartRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetNodeRestartRequest) ProtoMessage() {}
+
+func (x *SetNodeRestartRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetNodeRestartRequest.ProtoReflect.Descriptor instead.
+func (*SetNodeRestartRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+}
+
+func (x *SetNodeRestartRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *SetNodeRestartRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *SetNodeRestartRequest) GetState() string {
+	if x != nil {
+		return x.State
+	}
+	return ""
+}
+
+// SetNodeRestartResponse is empty.
+type SetNodeRestartResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *SetNodeRestartResponse) Reset() {
+	*x = SetNodeRestartResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *SetNodeRestartResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*SetNodeRestartResponse) ProtoMessage() {}
+
+func (x *SetNodeRestartResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use SetNodeRestartResponse.ProtoReflect.Descriptor instead.
+func (*SetNodeRestartResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+}
+
+// RestartNodeRequest names a run of a server.
+type RestartNodeRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// Idempotency token and dry-run flag.
+	Mutation *Mutation `protobuf:"bytes,1,opt,name=mutation,proto3" json:"mutation,omitempty"`
+	// Name or ID of the node.
+	Node string `protobuf:"bytes,2,opt,name=node,proto3" json:"node,omitempty"`
+	// From GetNodeRestart. If that run has ended, the call succeeds and restarts nothing.
+	RunId string `protobuf:"bytes,3,opt,name=run_id,json=runId,proto3" json:"run_id,omitempty"`
+	// Restart the node even if GetNodeRestart reports interruptions.
+	AllowInterruptions bool `protobuf:"varint,4,opt,name=allow_interruptions,json=allowInterruptions,proto3" json:"allow_interruptions,omitempty"`
+	unknownFields      protoimpl.UnknownFields
+	sizeCache          protoimpl.SizeCache
+}
+
+func (x *RestartNodeRequest) Reset() {
+	*x = RestartNodeRequest{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestartNodeRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestartNodeRequest) ProtoMessage() {}
+
+func (x *RestartNodeRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestartNodeRequest.ProtoReflect.Descriptor instead.
+func (*RestartNodeRequest) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+}
+
+func (x *RestartNodeRequest) GetMutation() *Mutation {
+	if x != nil {
+		return x.Mutation
+	}
+	return nil
+}
+
+func (x *RestartNodeRequest) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *RestartNodeRequest) GetRunId() string {
+	if x != nil {
+		return x.RunId
+	}
+	return ""
+}
+
+func (x *RestartNodeRequest) GetAllowInterruptions() bool {
+	if x != nil {
+		return x.AllowInterruptions
+	}
+	return false
+}
+
+// RestartNodeResponse is empty.
+type RestartNodeResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RestartNodeResponse) Reset() {
+	*x = RestartNodeResponse{}
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RestartNodeResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RestartNodeResponse) ProtoMessage() {}
+
+func (x *RestartNodeResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RestartNodeResponse.ProtoReflect.Descriptor instead.
+func (*RestartNodeResponse) Descriptor() ([]byte, []int) {
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
+}
+
 // Pool is storage for replicas on one node.
 type Pool struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -5108,7 +5475,7 @@ type Pool struct {
 
 func (x *Pool) Reset() {
 	*x = Pool{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5120,7 +5487,7 @@ func (x *Pool) String() string {
 func (*Pool) ProtoMessage() {}
 
 func (x *Pool) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[80]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5133,7 +5500,7 @@ func (x *Pool) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pool.ProtoReflect.Descriptor instead.
 func (*Pool) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{80}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Pool) GetName() string {
@@ -5328,7 +5695,7 @@ type AddPoolRequest struct {
 
 func (x *AddPoolRequest) Reset() {
 	*x = AddPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5340,7 +5707,7 @@ func (x *AddPoolRequest) String() string {
 func (*AddPoolRequest) ProtoMessage() {}
 
 func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[81]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5353,7 +5720,7 @@ func (x *AddPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolRequest.ProtoReflect.Descriptor instead.
 func (*AddPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{81}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *AddPoolRequest) GetMutation() *Mutation {
@@ -5439,7 +5806,7 @@ type AddPoolResponse struct {
 
 func (x *AddPoolResponse) Reset() {
 	*x = AddPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5451,7 +5818,7 @@ func (x *AddPoolResponse) String() string {
 func (*AddPoolResponse) ProtoMessage() {}
 
 func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[82]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5464,7 +5831,7 @@ func (x *AddPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddPoolResponse.ProtoReflect.Descriptor instead.
 func (*AddPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{82}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *AddPoolResponse) GetPool() *Pool {
@@ -5494,7 +5861,7 @@ type RemovePoolRequest struct {
 
 func (x *RemovePoolRequest) Reset() {
 	*x = RemovePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5506,7 +5873,7 @@ func (x *RemovePoolRequest) String() string {
 func (*RemovePoolRequest) ProtoMessage() {}
 
 func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[83]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5519,7 +5886,7 @@ func (x *RemovePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolRequest.ProtoReflect.Descriptor instead.
 func (*RemovePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{83}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *RemovePoolRequest) GetMutation() *Mutation {
@@ -5547,7 +5914,7 @@ type RemovePoolResponse struct {
 
 func (x *RemovePoolResponse) Reset() {
 	*x = RemovePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5559,7 +5926,7 @@ func (x *RemovePoolResponse) String() string {
 func (*RemovePoolResponse) ProtoMessage() {}
 
 func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[84]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5572,7 +5939,7 @@ func (x *RemovePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RemovePoolResponse.ProtoReflect.Descriptor instead.
 func (*RemovePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{84}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RemovePoolResponse) GetPool() *Pool {
@@ -5593,7 +5960,7 @@ type ListPoolsRequest struct {
 
 func (x *ListPoolsRequest) Reset() {
 	*x = ListPoolsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5605,7 +5972,7 @@ func (x *ListPoolsRequest) String() string {
 func (*ListPoolsRequest) ProtoMessage() {}
 
 func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[85]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5618,7 +5985,7 @@ func (x *ListPoolsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{85}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *ListPoolsRequest) GetRead() *Read {
@@ -5639,7 +6006,7 @@ type ListPoolsResponse struct {
 
 func (x *ListPoolsResponse) Reset() {
 	*x = ListPoolsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5651,7 +6018,7 @@ func (x *ListPoolsResponse) String() string {
 func (*ListPoolsResponse) ProtoMessage() {}
 
 func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[86]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5664,7 +6031,7 @@ func (x *ListPoolsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{86}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *ListPoolsResponse) GetPools() []*Pool {
@@ -5687,7 +6054,7 @@ type GetPoolRequest struct {
 
 func (x *GetPoolRequest) Reset() {
 	*x = GetPoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5699,7 +6066,7 @@ func (x *GetPoolRequest) String() string {
 func (*GetPoolRequest) ProtoMessage() {}
 
 func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[87]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5712,7 +6079,7 @@ func (x *GetPoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolRequest.ProtoReflect.Descriptor instead.
 func (*GetPoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{87}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *GetPoolRequest) GetPool() string {
@@ -5740,7 +6107,7 @@ type GetPoolResponse struct {
 
 func (x *GetPoolResponse) Reset() {
 	*x = GetPoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5752,7 +6119,7 @@ func (x *GetPoolResponse) String() string {
 func (*GetPoolResponse) ProtoMessage() {}
 
 func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[88]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5765,7 +6132,7 @@ func (x *GetPoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GetPoolResponse.ProtoReflect.Descriptor instead.
 func (*GetPoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{88}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *GetPoolResponse) GetPool() *Pool {
@@ -5793,7 +6160,7 @@ type FreezePoolRequest struct {
 
 func (x *FreezePoolRequest) Reset() {
 	*x = FreezePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5805,7 +6172,7 @@ func (x *FreezePoolRequest) String() string {
 func (*FreezePoolRequest) ProtoMessage() {}
 
 func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[89]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5818,7 +6185,7 @@ func (x *FreezePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolRequest.ProtoReflect.Descriptor instead.
 func (*FreezePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{89}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *FreezePoolRequest) GetMutation() *Mutation {
@@ -5866,7 +6233,7 @@ type FreezePoolResponse struct {
 
 func (x *FreezePoolResponse) Reset() {
 	*x = FreezePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5878,7 +6245,7 @@ func (x *FreezePoolResponse) String() string {
 func (*FreezePoolResponse) ProtoMessage() {}
 
 func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[90]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5891,7 +6258,7 @@ func (x *FreezePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezePoolResponse.ProtoReflect.Descriptor instead.
 func (*FreezePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{90}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *FreezePoolResponse) GetPool() *Pool {
@@ -5936,7 +6303,7 @@ type ReplacePoolRequest struct {
 
 func (x *ReplacePoolRequest) Reset() {
 	*x = ReplacePoolRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5948,7 +6315,7 @@ func (x *ReplacePoolRequest) String() string {
 func (*ReplacePoolRequest) ProtoMessage() {}
 
 func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[91]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5961,7 +6328,7 @@ func (x *ReplacePoolRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolRequest.ProtoReflect.Descriptor instead.
 func (*ReplacePoolRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{91}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *ReplacePoolRequest) GetMutation() *Mutation {
@@ -6002,7 +6369,7 @@ type ReplacePoolResponse struct {
 
 func (x *ReplacePoolResponse) Reset() {
 	*x = ReplacePoolResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6014,7 +6381,7 @@ func (x *ReplacePoolResponse) String() string {
 func (*ReplacePoolResponse) ProtoMessage() {}
 
 func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[92]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6027,7 +6394,7 @@ func (x *ReplacePoolResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplacePoolResponse.ProtoReflect.Descriptor instead.
 func (*ReplacePoolResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{92}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *ReplacePoolResponse) GetPool() *Pool {
@@ -6087,7 +6454,7 @@ type ListPoolObjectsRequest struct {
 
 func (x *ListPoolObjectsRequest) Reset() {
 	*x = ListPoolObjectsRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6099,7 +6466,7 @@ func (x *ListPoolObjectsRequest) String() string {
 func (*ListPoolObjectsRequest) ProtoMessage() {}
 
 func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[93]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6112,7 +6479,7 @@ func (x *ListPoolObjectsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsRequest.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{93}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ListPoolObjectsRequest) GetPool() string {
@@ -6151,7 +6518,7 @@ type ListPoolObjectsResponse struct {
 
 func (x *ListPoolObjectsResponse) Reset() {
 	*x = ListPoolObjectsResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6163,7 +6530,7 @@ func (x *ListPoolObjectsResponse) String() string {
 func (*ListPoolObjectsResponse) ProtoMessage() {}
 
 func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[94]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6176,7 +6543,7 @@ func (x *ListPoolObjectsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListPoolObjectsResponse.ProtoReflect.Descriptor instead.
 func (*ListPoolObjectsResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{94}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *ListPoolObjectsResponse) GetObjects() []*PoolObject {
@@ -6215,7 +6582,7 @@ type DeletePoolObjectRequest struct {
 
 func (x *DeletePoolObjectRequest) Reset() {
 	*x = DeletePoolObjectRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6227,7 +6594,7 @@ func (x *DeletePoolObjectRequest) String() string {
 func (*DeletePoolObjectRequest) ProtoMessage() {}
 
 func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[95]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6240,7 +6607,7 @@ func (x *DeletePoolObjectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectRequest.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{95}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *DeletePoolObjectRequest) GetMutation() *Mutation {
@@ -6281,7 +6648,7 @@ type DeletePoolObjectResponse struct {
 
 func (x *DeletePoolObjectResponse) Reset() {
 	*x = DeletePoolObjectResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6293,7 +6660,7 @@ func (x *DeletePoolObjectResponse) String() string {
 func (*DeletePoolObjectResponse) ProtoMessage() {}
 
 func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[96]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6306,7 +6673,7 @@ func (x *DeletePoolObjectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DeletePoolObjectResponse.ProtoReflect.Descriptor instead.
 func (*DeletePoolObjectResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{96}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *DeletePoolObjectResponse) GetObject() *PoolObject {
@@ -6363,7 +6730,7 @@ type PoolObject struct {
 
 func (x *PoolObject) Reset() {
 	*x = PoolObject{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6375,7 +6742,7 @@ func (x *PoolObject) String() string {
 func (*PoolObject) ProtoMessage() {}
 
 func (x *PoolObject) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[97]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6388,7 +6755,7 @@ func (x *PoolObject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PoolObject.ProtoReflect.Descriptor instead.
 func (*PoolObject) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{97}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *PoolObject) GetName() string {
@@ -6482,7 +6849,7 @@ type Orphan struct {
 
 func (x *Orphan) Reset() {
 	*x = Orphan{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6494,7 +6861,7 @@ func (x *Orphan) String() string {
 func (*Orphan) ProtoMessage() {}
 
 func (x *Orphan) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[98]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6507,7 +6874,7 @@ func (x *Orphan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Orphan.ProtoReflect.Descriptor instead.
 func (*Orphan) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{98}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Orphan) GetCreatedAt() string {
@@ -6602,7 +6969,7 @@ type ReplicaHistory struct {
 
 func (x *ReplicaHistory) Reset() {
 	*x = ReplicaHistory{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6614,7 +6981,7 @@ func (x *ReplicaHistory) String() string {
 func (*ReplicaHistory) ProtoMessage() {}
 
 func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[99]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6627,7 +6994,7 @@ func (x *ReplicaHistory) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReplicaHistory.ProtoReflect.Descriptor instead.
 func (*ReplicaHistory) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{99}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *ReplicaHistory) GetTerm() uint64 {
@@ -6683,7 +7050,7 @@ type ListZonesRequest struct {
 
 func (x *ListZonesRequest) Reset() {
 	*x = ListZonesRequest{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6695,7 +7062,7 @@ func (x *ListZonesRequest) String() string {
 func (*ListZonesRequest) ProtoMessage() {}
 
 func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[100]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6708,7 +7075,7 @@ func (x *ListZonesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesRequest.ProtoReflect.Descriptor instead.
 func (*ListZonesRequest) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{100}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ListZonesRequest) GetRead() *Read {
@@ -6729,7 +7096,7 @@ type ListZonesResponse struct {
 
 func (x *ListZonesResponse) Reset() {
 	*x = ListZonesResponse{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6741,7 +7108,7 @@ func (x *ListZonesResponse) String() string {
 func (*ListZonesResponse) ProtoMessage() {}
 
 func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[101]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6754,7 +7121,7 @@ func (x *ListZonesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListZonesResponse.ProtoReflect.Descriptor instead.
 func (*ListZonesResponse) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{101}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ListZonesResponse) GetZones() []*Zone {
@@ -6777,7 +7144,7 @@ type Zone struct {
 
 func (x *Zone) Reset() {
 	*x = Zone{}
-	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6789,7 +7156,7 @@ func (x *Zone) String() string {
 func (*Zone) ProtoMessage() {}
 
 func (x *Zone) ProtoReflect() protoreflect.Message {
-	mi := &file_cairn_v1_cluster_proto_msgTypes[102]
+	mi := &file_cairn_v1_cluster_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6802,7 +7169,7 @@ func (x *Zone) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Zone.ProtoReflect.Descriptor instead.
 func (*Zone) Descriptor() ([]byte, []int) {
-	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{102}
+	return file_cairn_v1_cluster_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Zone) GetName() string {
@@ -7160,7 +7527,29 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x04node\x18\x01 \x01(\tR\x04node\"A\n" +
 	"\x15CheckNodeStopResponse\x12\x0e\n" +
 	"\x02ok\x18\x01 \x01(\bR\x02ok\x12\x18\n" +
-	"\areasons\x18\x02 \x03(\tR\areasons\"\xcf\x05\n" +
+	"\areasons\x18\x02 \x03(\tR\areasons\"A\n" +
+	"\x15GetNodeRestartRequest\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x14\n" +
+	"\x05check\x18\x02 \x01(\bR\x05check\"\xe4\x01\n" +
+	"\x16GetNodeRestartResponse\x12\x14\n" +
+	"\x05state\x18\x01 \x01(\tR\x05state\x12\x15\n" +
+	"\x06run_id\x18\x02 \x01(\tR\x05runId\x12\x14\n" +
+	"\x05ready\x18\x03 \x01(\bR\x05ready\x12\x1a\n" +
+	"\boutdated\x18\x04 \x01(\bR\boutdated\x12\x18\n" +
+	"\aversion\x18\x05 \x01(\tR\aversion\x12+\n" +
+	"\x11installed_version\x18\x06 \x01(\tR\x10installedVersion\x12$\n" +
+	"\rinterruptions\x18\a \x03(\tR\rinterruptions\"q\n" +
+	"\x15SetNodeRestartRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x14\n" +
+	"\x05state\x18\x03 \x01(\tR\x05state\"\x18\n" +
+	"\x16SetNodeRestartResponse\"\xa0\x01\n" +
+	"\x12RestartNodeRequest\x12.\n" +
+	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
+	"\x04node\x18\x02 \x01(\tR\x04node\x12\x15\n" +
+	"\x06run_id\x18\x03 \x01(\tR\x05runId\x12/\n" +
+	"\x13allow_interruptions\x18\x04 \x01(\bR\x12allowInterruptions\"\x15\n" +
+	"\x13RestartNodeResponse\"\xcf\x05\n" +
 	"\x04Pool\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\tR\x04node\x12\x16\n" +
@@ -7324,7 +7713,7 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x12ReplaceRecoveryKey\x12#.cairn.v1.ReplaceRecoveryKeyRequest\x1a$.cairn.v1.ReplaceRecoveryKeyResponse\x12G\n" +
 	"\n" +
 	"RebindNode\x12\x1b.cairn.v1.RebindNodeRequest\x1a\x1c.cairn.v1.RebindNodeResponse\x12D\n" +
-	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xda\x05\n" +
+	"\tListZones\x12\x1a.cairn.v1.ListZonesRequest\x1a\x1b.cairn.v1.ListZonesResponse2\xd0\a\n" +
 	"\vNodeService\x12V\n" +
 	"\x0fCreateNodeToken\x12 .cairn.v1.CreateNodeTokenRequest\x1a!.cairn.v1.CreateNodeTokenResponse\x12S\n" +
 	"\x0eListNodeTokens\x12\x1f.cairn.v1.ListNodeTokensRequest\x1a .cairn.v1.ListNodeTokensResponse\x12V\n" +
@@ -7335,7 +7724,10 @@ const file_cairn_v1_cluster_proto_rawDesc = "" +
 	"\x12SetNodeMaintenance\x12#.cairn.v1.SetNodeMaintenanceRequest\x1a$.cairn.v1.SetNodeMaintenanceResponse\x12G\n" +
 	"\n" +
 	"RemoveNode\x12\x1b.cairn.v1.RemoveNodeRequest\x1a\x1c.cairn.v1.RemoveNodeResponse\x12P\n" +
-	"\rCheckNodeStop\x12\x1e.cairn.v1.CheckNodeStopRequest\x1a\x1f.cairn.v1.CheckNodeStopResponse2\xe4\x04\n" +
+	"\rCheckNodeStop\x12\x1e.cairn.v1.CheckNodeStopRequest\x1a\x1f.cairn.v1.CheckNodeStopResponse\x12S\n" +
+	"\x0eGetNodeRestart\x12\x1f.cairn.v1.GetNodeRestartRequest\x1a .cairn.v1.GetNodeRestartResponse\x12S\n" +
+	"\x0eSetNodeRestart\x12\x1f.cairn.v1.SetNodeRestartRequest\x1a .cairn.v1.SetNodeRestartResponse\x12J\n" +
+	"\vRestartNode\x12\x1c.cairn.v1.RestartNodeRequest\x1a\x1d.cairn.v1.RestartNodeResponse2\xe4\x04\n" +
 	"\vPoolService\x12D\n" +
 	"\tListPools\x12\x1a.cairn.v1.ListPoolsRequest\x1a\x1b.cairn.v1.ListPoolsResponse\x12>\n" +
 	"\aGetPool\x12\x18.cairn.v1.GetPoolRequest\x1a\x19.cairn.v1.GetPoolResponse\x12>\n" +
@@ -7360,7 +7752,7 @@ func file_cairn_v1_cluster_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_cluster_proto_rawDescData
 }
 
-var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 104)
+var file_cairn_v1_cluster_proto_msgTypes = make([]protoimpl.MessageInfo, 110)
 var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*GetHealthRequest)(nil),           // 0: cairn.v1.GetHealthRequest
 	(*GetHealthResponse)(nil),          // 1: cairn.v1.GetHealthResponse
@@ -7442,55 +7834,61 @@ var file_cairn_v1_cluster_proto_goTypes = []any{
 	(*RemoveNodeResponse)(nil),         // 77: cairn.v1.RemoveNodeResponse
 	(*CheckNodeStopRequest)(nil),       // 78: cairn.v1.CheckNodeStopRequest
 	(*CheckNodeStopResponse)(nil),      // 79: cairn.v1.CheckNodeStopResponse
-	(*Pool)(nil),                       // 80: cairn.v1.Pool
-	(*AddPoolRequest)(nil),             // 81: cairn.v1.AddPoolRequest
-	(*AddPoolResponse)(nil),            // 82: cairn.v1.AddPoolResponse
-	(*RemovePoolRequest)(nil),          // 83: cairn.v1.RemovePoolRequest
-	(*RemovePoolResponse)(nil),         // 84: cairn.v1.RemovePoolResponse
-	(*ListPoolsRequest)(nil),           // 85: cairn.v1.ListPoolsRequest
-	(*ListPoolsResponse)(nil),          // 86: cairn.v1.ListPoolsResponse
-	(*GetPoolRequest)(nil),             // 87: cairn.v1.GetPoolRequest
-	(*GetPoolResponse)(nil),            // 88: cairn.v1.GetPoolResponse
-	(*FreezePoolRequest)(nil),          // 89: cairn.v1.FreezePoolRequest
-	(*FreezePoolResponse)(nil),         // 90: cairn.v1.FreezePoolResponse
-	(*ReplacePoolRequest)(nil),         // 91: cairn.v1.ReplacePoolRequest
-	(*ReplacePoolResponse)(nil),        // 92: cairn.v1.ReplacePoolResponse
-	(*ListPoolObjectsRequest)(nil),     // 93: cairn.v1.ListPoolObjectsRequest
-	(*ListPoolObjectsResponse)(nil),    // 94: cairn.v1.ListPoolObjectsResponse
-	(*DeletePoolObjectRequest)(nil),    // 95: cairn.v1.DeletePoolObjectRequest
-	(*DeletePoolObjectResponse)(nil),   // 96: cairn.v1.DeletePoolObjectResponse
-	(*PoolObject)(nil),                 // 97: cairn.v1.PoolObject
-	(*Orphan)(nil),                     // 98: cairn.v1.Orphan
-	(*ReplicaHistory)(nil),             // 99: cairn.v1.ReplicaHistory
-	(*ListZonesRequest)(nil),           // 100: cairn.v1.ListZonesRequest
-	(*ListZonesResponse)(nil),          // 101: cairn.v1.ListZonesResponse
-	(*Zone)(nil),                       // 102: cairn.v1.Zone
-	nil,                                // 103: cairn.v1.Node.LabelsEntry
-	(*Condition)(nil),                  // 104: cairn.v1.Condition
-	(*Mutation)(nil),                   // 105: cairn.v1.Mutation
-	(*Read)(nil),                       // 106: cairn.v1.Read
-	(*Task)(nil),                       // 107: cairn.v1.Task
-	(*Fault)(nil),                      // 108: cairn.v1.Fault
+	(*GetNodeRestartRequest)(nil),      // 80: cairn.v1.GetNodeRestartRequest
+	(*GetNodeRestartResponse)(nil),     // 81: cairn.v1.GetNodeRestartResponse
+	(*SetNodeRestartRequest)(nil),      // 82: cairn.v1.SetNodeRestartRequest
+	(*SetNodeRestartResponse)(nil),     // 83: cairn.v1.SetNodeRestartResponse
+	(*RestartNodeRequest)(nil),         // 84: cairn.v1.RestartNodeRequest
+	(*RestartNodeResponse)(nil),        // 85: cairn.v1.RestartNodeResponse
+	(*Pool)(nil),                       // 86: cairn.v1.Pool
+	(*AddPoolRequest)(nil),             // 87: cairn.v1.AddPoolRequest
+	(*AddPoolResponse)(nil),            // 88: cairn.v1.AddPoolResponse
+	(*RemovePoolRequest)(nil),          // 89: cairn.v1.RemovePoolRequest
+	(*RemovePoolResponse)(nil),         // 90: cairn.v1.RemovePoolResponse
+	(*ListPoolsRequest)(nil),           // 91: cairn.v1.ListPoolsRequest
+	(*ListPoolsResponse)(nil),          // 92: cairn.v1.ListPoolsResponse
+	(*GetPoolRequest)(nil),             // 93: cairn.v1.GetPoolRequest
+	(*GetPoolResponse)(nil),            // 94: cairn.v1.GetPoolResponse
+	(*FreezePoolRequest)(nil),          // 95: cairn.v1.FreezePoolRequest
+	(*FreezePoolResponse)(nil),         // 96: cairn.v1.FreezePoolResponse
+	(*ReplacePoolRequest)(nil),         // 97: cairn.v1.ReplacePoolRequest
+	(*ReplacePoolResponse)(nil),        // 98: cairn.v1.ReplacePoolResponse
+	(*ListPoolObjectsRequest)(nil),     // 99: cairn.v1.ListPoolObjectsRequest
+	(*ListPoolObjectsResponse)(nil),    // 100: cairn.v1.ListPoolObjectsResponse
+	(*DeletePoolObjectRequest)(nil),    // 101: cairn.v1.DeletePoolObjectRequest
+	(*DeletePoolObjectResponse)(nil),   // 102: cairn.v1.DeletePoolObjectResponse
+	(*PoolObject)(nil),                 // 103: cairn.v1.PoolObject
+	(*Orphan)(nil),                     // 104: cairn.v1.Orphan
+	(*ReplicaHistory)(nil),             // 105: cairn.v1.ReplicaHistory
+	(*ListZonesRequest)(nil),           // 106: cairn.v1.ListZonesRequest
+	(*ListZonesResponse)(nil),          // 107: cairn.v1.ListZonesResponse
+	(*Zone)(nil),                       // 108: cairn.v1.Zone
+	nil,                                // 109: cairn.v1.Node.LabelsEntry
+	(*Condition)(nil),                  // 110: cairn.v1.Condition
+	(*Mutation)(nil),                   // 111: cairn.v1.Mutation
+	(*Read)(nil),                       // 112: cairn.v1.Read
+	(*Task)(nil),                       // 113: cairn.v1.Task
+	(*Fault)(nil),                      // 114: cairn.v1.Fault
 }
 var file_cairn_v1_cluster_proto_depIdxs = []int32{
-	104, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
+	110, // 0: cairn.v1.GetHealthResponse.conditions:type_name -> cairn.v1.Condition
 	3,   // 1: cairn.v1.GetHealthResponse.state_backups:type_name -> cairn.v1.StateBackups
 	2,   // 2: cairn.v1.GetHealthResponse.causes:type_name -> cairn.v1.HealthCause
-	104, // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
-	105, // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
-	105, // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
-	105, // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
-	106, // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
+	110, // 3: cairn.v1.HealthCause.first:type_name -> cairn.v1.Condition
+	111, // 4: cairn.v1.PlanStateBackupsRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 5: cairn.v1.ConfirmRestoreRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 6: cairn.v1.SetSecondNetworkRequest.mutation:type_name -> cairn.v1.Mutation
+	112, // 7: cairn.v1.GetSecondNetworkRequest.read:type_name -> cairn.v1.Read
 	12,  // 8: cairn.v1.GetSecondNetworkResponse.links:type_name -> cairn.v1.NetworkLink
-	105, // 9: cairn.v1.LockClusterRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 9: cairn.v1.LockClusterRequest.mutation:type_name -> cairn.v1.Mutation
 	13,  // 10: cairn.v1.LockClusterRequest.recovery_key:type_name -> cairn.v1.RecoveryKey
 	13,  // 11: cairn.v1.GetClusterLockResponse.recovery_key:type_name -> cairn.v1.RecoveryKey
 	18,  // 12: cairn.v1.GetClusterLockResponse.nodes:type_name -> cairn.v1.NodeLock
-	105, // 13: cairn.v1.ReplaceRecoveryKeyRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 13: cairn.v1.ReplaceRecoveryKeyRequest.mutation:type_name -> cairn.v1.Mutation
 	13,  // 14: cairn.v1.ReplaceRecoveryKeyRequest.recovery_key:type_name -> cairn.v1.RecoveryKey
-	105, // 15: cairn.v1.RebindNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 15: cairn.v1.RebindNodeRequest.mutation:type_name -> cairn.v1.Mutation
 	25,  // 16: cairn.v1.GetClusterStatusResponse.members:type_name -> cairn.v1.Member
-	105, // 17: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 17: cairn.v1.TransferLeadershipRequest.mutation:type_name -> cairn.v1.Mutation
 	30,  // 18: cairn.v1.WhyResponse.lines:type_name -> cairn.v1.WhyLine
 	33,  // 19: cairn.v1.GetHistoryResponse.series:type_name -> cairn.v1.History
 	36,  // 20: cairn.v1.GetActivityResponse.total:type_name -> cairn.v1.IORates
@@ -7501,138 +7899,146 @@ var file_cairn_v1_cluster_proto_depIdxs = []int32{
 	41,  // 25: cairn.v1.PlacementVerdict.terms:type_name -> cairn.v1.PlacementTerm
 	44,  // 26: cairn.v1.SimulateLossResponse.replicas:type_name -> cairn.v1.LostReplica
 	49,  // 27: cairn.v1.PlanRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	105, // 28: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 28: cairn.v1.StartRebalanceRequest.mutation:type_name -> cairn.v1.Mutation
 	49,  // 29: cairn.v1.StartRebalanceResponse.shifts:type_name -> cairn.v1.Shift
-	107, // 30: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
-	106, // 31: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
+	113, // 30: cairn.v1.StartRebalanceResponse.task:type_name -> cairn.v1.Task
+	112, // 31: cairn.v1.GetAuthorityRequest.read:type_name -> cairn.v1.Read
 	52,  // 32: cairn.v1.GetAuthorityResponse.authorities:type_name -> cairn.v1.Authority
-	105, // 33: cairn.v1.RotateKeyRequest.mutation:type_name -> cairn.v1.Mutation
-	105, // 34: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	105, // 35: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
-	103, // 36: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
-	104, // 37: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
+	111, // 33: cairn.v1.RotateKeyRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 34: cairn.v1.ReplaceAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 35: cairn.v1.FinishAuthorityRequest.mutation:type_name -> cairn.v1.Mutation
+	109, // 36: cairn.v1.Node.labels:type_name -> cairn.v1.Node.LabelsEntry
+	110, // 37: cairn.v1.Node.conditions:type_name -> cairn.v1.Condition
 	60,  // 38: cairn.v1.Node.physical_networks:type_name -> cairn.v1.PhysicalNetwork
-	105, // 39: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	106, // 40: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
+	111, // 39: cairn.v1.CreateNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	112, // 40: cairn.v1.ListNodeTokensRequest.read:type_name -> cairn.v1.Read
 	65,  // 41: cairn.v1.ListNodeTokensResponse.tokens:type_name -> cairn.v1.NodeToken
-	105, // 42: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
-	106, // 43: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
+	111, // 42: cairn.v1.DeleteNodeTokenRequest.mutation:type_name -> cairn.v1.Mutation
+	112, // 43: cairn.v1.ListNodesRequest.read:type_name -> cairn.v1.Read
 	59,  // 44: cairn.v1.ListNodesResponse.nodes:type_name -> cairn.v1.Node
-	106, // 45: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
+	112, // 45: cairn.v1.GetNodeRequest.read:type_name -> cairn.v1.Read
 	59,  // 46: cairn.v1.GetNodeResponse.node:type_name -> cairn.v1.Node
-	80,  // 47: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
-	105, // 48: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	86,  // 47: cairn.v1.GetNodeResponse.pools:type_name -> cairn.v1.Pool
+	111, // 48: cairn.v1.DrainNodeRequest.mutation:type_name -> cairn.v1.Mutation
 	59,  // 49: cairn.v1.DrainNodeResponse.node:type_name -> cairn.v1.Node
-	105, // 50: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 50: cairn.v1.SetNodeMaintenanceRequest.mutation:type_name -> cairn.v1.Mutation
 	59,  // 51: cairn.v1.SetNodeMaintenanceResponse.node:type_name -> cairn.v1.Node
-	105, // 52: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
-	108, // 53: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
-	104, // 54: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
-	105, // 55: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
-	80,  // 56: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
-	105, // 57: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	80,  // 58: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
-	106, // 59: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
-	80,  // 60: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
-	106, // 61: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
-	80,  // 62: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
-	105, // 63: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	80,  // 64: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
-	105, // 65: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
-	80,  // 66: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
-	97,  // 67: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
-	105, // 68: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
-	97,  // 69: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
-	107, // 70: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
-	98,  // 71: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
-	99,  // 72: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
-	106, // 73: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
-	102, // 74: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
-	23,  // 75: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
-	0,   // 76: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
-	4,   // 77: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
-	6,   // 78: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
-	8,   // 79: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
-	10,  // 80: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
-	26,  // 81: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
-	28,  // 82: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
-	31,  // 83: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
-	34,  // 84: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
-	38,  // 85: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
-	42,  // 86: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
-	45,  // 87: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
-	47,  // 88: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
-	50,  // 89: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
-	55,  // 90: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
-	57,  // 91: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
-	53,  // 92: cairn.v1.ClusterService.RotateKey:input_type -> cairn.v1.RotateKeyRequest
-	14,  // 93: cairn.v1.ClusterService.LockCluster:input_type -> cairn.v1.LockClusterRequest
-	16,  // 94: cairn.v1.ClusterService.GetClusterLock:input_type -> cairn.v1.GetClusterLockRequest
-	19,  // 95: cairn.v1.ClusterService.ReplaceRecoveryKey:input_type -> cairn.v1.ReplaceRecoveryKeyRequest
-	21,  // 96: cairn.v1.ClusterService.RebindNode:input_type -> cairn.v1.RebindNodeRequest
-	100, // 97: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
-	61,  // 98: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
-	63,  // 99: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
-	66,  // 100: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
-	68,  // 101: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
-	70,  // 102: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
-	72,  // 103: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
-	74,  // 104: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
-	76,  // 105: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
-	78,  // 106: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
-	85,  // 107: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
-	87,  // 108: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
-	81,  // 109: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
-	83,  // 110: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
-	89,  // 111: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
-	91,  // 112: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
-	93,  // 113: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
-	95,  // 114: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
-	24,  // 115: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
-	1,   // 116: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
-	5,   // 117: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
-	7,   // 118: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
-	9,   // 119: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
-	11,  // 120: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
-	27,  // 121: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
-	29,  // 122: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
-	32,  // 123: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
-	35,  // 124: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
-	39,  // 125: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
-	43,  // 126: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
-	46,  // 127: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
-	48,  // 128: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
-	51,  // 129: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
-	56,  // 130: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
-	58,  // 131: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
-	54,  // 132: cairn.v1.ClusterService.RotateKey:output_type -> cairn.v1.RotateKeyResponse
-	15,  // 133: cairn.v1.ClusterService.LockCluster:output_type -> cairn.v1.LockClusterResponse
-	17,  // 134: cairn.v1.ClusterService.GetClusterLock:output_type -> cairn.v1.GetClusterLockResponse
-	20,  // 135: cairn.v1.ClusterService.ReplaceRecoveryKey:output_type -> cairn.v1.ReplaceRecoveryKeyResponse
-	22,  // 136: cairn.v1.ClusterService.RebindNode:output_type -> cairn.v1.RebindNodeResponse
-	101, // 137: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
-	62,  // 138: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
-	64,  // 139: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
-	67,  // 140: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
-	69,  // 141: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
-	71,  // 142: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
-	73,  // 143: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
-	75,  // 144: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
-	77,  // 145: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
-	79,  // 146: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
-	86,  // 147: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
-	88,  // 148: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
-	82,  // 149: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
-	84,  // 150: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
-	90,  // 151: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
-	92,  // 152: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
-	94,  // 153: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
-	96,  // 154: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
-	115, // [115:155] is the sub-list for method output_type
-	75,  // [75:115] is the sub-list for method input_type
-	75,  // [75:75] is the sub-list for extension type_name
-	75,  // [75:75] is the sub-list for extension extendee
-	0,   // [0:75] is the sub-list for field type_name
+	111, // 52: cairn.v1.RemoveNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 53: cairn.v1.SetNodeRestartRequest.mutation:type_name -> cairn.v1.Mutation
+	111, // 54: cairn.v1.RestartNodeRequest.mutation:type_name -> cairn.v1.Mutation
+	114, // 55: cairn.v1.Pool.fault:type_name -> cairn.v1.Fault
+	110, // 56: cairn.v1.Pool.conditions:type_name -> cairn.v1.Condition
+	111, // 57: cairn.v1.AddPoolRequest.mutation:type_name -> cairn.v1.Mutation
+	86,  // 58: cairn.v1.AddPoolResponse.pool:type_name -> cairn.v1.Pool
+	111, // 59: cairn.v1.RemovePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	86,  // 60: cairn.v1.RemovePoolResponse.pool:type_name -> cairn.v1.Pool
+	112, // 61: cairn.v1.ListPoolsRequest.read:type_name -> cairn.v1.Read
+	86,  // 62: cairn.v1.ListPoolsResponse.pools:type_name -> cairn.v1.Pool
+	112, // 63: cairn.v1.GetPoolRequest.read:type_name -> cairn.v1.Read
+	86,  // 64: cairn.v1.GetPoolResponse.pool:type_name -> cairn.v1.Pool
+	111, // 65: cairn.v1.FreezePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	86,  // 66: cairn.v1.FreezePoolResponse.pool:type_name -> cairn.v1.Pool
+	111, // 67: cairn.v1.ReplacePoolRequest.mutation:type_name -> cairn.v1.Mutation
+	86,  // 68: cairn.v1.ReplacePoolResponse.pool:type_name -> cairn.v1.Pool
+	103, // 69: cairn.v1.ListPoolObjectsResponse.objects:type_name -> cairn.v1.PoolObject
+	111, // 70: cairn.v1.DeletePoolObjectRequest.mutation:type_name -> cairn.v1.Mutation
+	103, // 71: cairn.v1.DeletePoolObjectResponse.object:type_name -> cairn.v1.PoolObject
+	113, // 72: cairn.v1.DeletePoolObjectResponse.task:type_name -> cairn.v1.Task
+	104, // 73: cairn.v1.PoolObject.orphan:type_name -> cairn.v1.Orphan
+	105, // 74: cairn.v1.Orphan.history:type_name -> cairn.v1.ReplicaHistory
+	112, // 75: cairn.v1.ListZonesRequest.read:type_name -> cairn.v1.Read
+	108, // 76: cairn.v1.ListZonesResponse.zones:type_name -> cairn.v1.Zone
+	23,  // 77: cairn.v1.ClusterService.GetClusterStatus:input_type -> cairn.v1.GetClusterStatusRequest
+	0,   // 78: cairn.v1.ClusterService.GetHealth:input_type -> cairn.v1.GetHealthRequest
+	4,   // 79: cairn.v1.ClusterService.PlanStateBackups:input_type -> cairn.v1.PlanStateBackupsRequest
+	6,   // 80: cairn.v1.ClusterService.ConfirmRestore:input_type -> cairn.v1.ConfirmRestoreRequest
+	8,   // 81: cairn.v1.ClusterService.SetSecondNetwork:input_type -> cairn.v1.SetSecondNetworkRequest
+	10,  // 82: cairn.v1.ClusterService.GetSecondNetwork:input_type -> cairn.v1.GetSecondNetworkRequest
+	26,  // 83: cairn.v1.ClusterService.TransferLeadership:input_type -> cairn.v1.TransferLeadershipRequest
+	28,  // 84: cairn.v1.ClusterService.Why:input_type -> cairn.v1.WhyRequest
+	31,  // 85: cairn.v1.ClusterService.GetHistory:input_type -> cairn.v1.GetHistoryRequest
+	34,  // 86: cairn.v1.ClusterService.GetActivity:input_type -> cairn.v1.GetActivityRequest
+	38,  // 87: cairn.v1.ClusterService.ExplainPlacement:input_type -> cairn.v1.ExplainPlacementRequest
+	42,  // 88: cairn.v1.ClusterService.SimulateLoss:input_type -> cairn.v1.SimulateLossRequest
+	45,  // 89: cairn.v1.ClusterService.PlanRebalance:input_type -> cairn.v1.PlanRebalanceRequest
+	47,  // 90: cairn.v1.ClusterService.StartRebalance:input_type -> cairn.v1.StartRebalanceRequest
+	50,  // 91: cairn.v1.ClusterService.GetAuthority:input_type -> cairn.v1.GetAuthorityRequest
+	55,  // 92: cairn.v1.ClusterService.ReplaceAuthority:input_type -> cairn.v1.ReplaceAuthorityRequest
+	57,  // 93: cairn.v1.ClusterService.FinishAuthority:input_type -> cairn.v1.FinishAuthorityRequest
+	53,  // 94: cairn.v1.ClusterService.RotateKey:input_type -> cairn.v1.RotateKeyRequest
+	14,  // 95: cairn.v1.ClusterService.LockCluster:input_type -> cairn.v1.LockClusterRequest
+	16,  // 96: cairn.v1.ClusterService.GetClusterLock:input_type -> cairn.v1.GetClusterLockRequest
+	19,  // 97: cairn.v1.ClusterService.ReplaceRecoveryKey:input_type -> cairn.v1.ReplaceRecoveryKeyRequest
+	21,  // 98: cairn.v1.ClusterService.RebindNode:input_type -> cairn.v1.RebindNodeRequest
+	106, // 99: cairn.v1.ClusterService.ListZones:input_type -> cairn.v1.ListZonesRequest
+	61,  // 100: cairn.v1.NodeService.CreateNodeToken:input_type -> cairn.v1.CreateNodeTokenRequest
+	63,  // 101: cairn.v1.NodeService.ListNodeTokens:input_type -> cairn.v1.ListNodeTokensRequest
+	66,  // 102: cairn.v1.NodeService.DeleteNodeToken:input_type -> cairn.v1.DeleteNodeTokenRequest
+	68,  // 103: cairn.v1.NodeService.ListNodes:input_type -> cairn.v1.ListNodesRequest
+	70,  // 104: cairn.v1.NodeService.GetNode:input_type -> cairn.v1.GetNodeRequest
+	72,  // 105: cairn.v1.NodeService.DrainNode:input_type -> cairn.v1.DrainNodeRequest
+	74,  // 106: cairn.v1.NodeService.SetNodeMaintenance:input_type -> cairn.v1.SetNodeMaintenanceRequest
+	76,  // 107: cairn.v1.NodeService.RemoveNode:input_type -> cairn.v1.RemoveNodeRequest
+	78,  // 108: cairn.v1.NodeService.CheckNodeStop:input_type -> cairn.v1.CheckNodeStopRequest
+	80,  // 109: cairn.v1.NodeService.GetNodeRestart:input_type -> cairn.v1.GetNodeRestartRequest
+	82,  // 110: cairn.v1.NodeService.SetNodeRestart:input_type -> cairn.v1.SetNodeRestartRequest
+	84,  // 111: cairn.v1.NodeService.RestartNode:input_type -> cairn.v1.RestartNodeRequest
+	91,  // 112: cairn.v1.PoolService.ListPools:input_type -> cairn.v1.ListPoolsRequest
+	93,  // 113: cairn.v1.PoolService.GetPool:input_type -> cairn.v1.GetPoolRequest
+	87,  // 114: cairn.v1.PoolService.AddPool:input_type -> cairn.v1.AddPoolRequest
+	89,  // 115: cairn.v1.PoolService.RemovePool:input_type -> cairn.v1.RemovePoolRequest
+	95,  // 116: cairn.v1.PoolService.FreezePool:input_type -> cairn.v1.FreezePoolRequest
+	97,  // 117: cairn.v1.PoolService.ReplacePool:input_type -> cairn.v1.ReplacePoolRequest
+	99,  // 118: cairn.v1.PoolService.ListPoolObjects:input_type -> cairn.v1.ListPoolObjectsRequest
+	101, // 119: cairn.v1.PoolService.DeletePoolObject:input_type -> cairn.v1.DeletePoolObjectRequest
+	24,  // 120: cairn.v1.ClusterService.GetClusterStatus:output_type -> cairn.v1.GetClusterStatusResponse
+	1,   // 121: cairn.v1.ClusterService.GetHealth:output_type -> cairn.v1.GetHealthResponse
+	5,   // 122: cairn.v1.ClusterService.PlanStateBackups:output_type -> cairn.v1.PlanStateBackupsResponse
+	7,   // 123: cairn.v1.ClusterService.ConfirmRestore:output_type -> cairn.v1.ConfirmRestoreResponse
+	9,   // 124: cairn.v1.ClusterService.SetSecondNetwork:output_type -> cairn.v1.SetSecondNetworkResponse
+	11,  // 125: cairn.v1.ClusterService.GetSecondNetwork:output_type -> cairn.v1.GetSecondNetworkResponse
+	27,  // 126: cairn.v1.ClusterService.TransferLeadership:output_type -> cairn.v1.TransferLeadershipResponse
+	29,  // 127: cairn.v1.ClusterService.Why:output_type -> cairn.v1.WhyResponse
+	32,  // 128: cairn.v1.ClusterService.GetHistory:output_type -> cairn.v1.GetHistoryResponse
+	35,  // 129: cairn.v1.ClusterService.GetActivity:output_type -> cairn.v1.GetActivityResponse
+	39,  // 130: cairn.v1.ClusterService.ExplainPlacement:output_type -> cairn.v1.ExplainPlacementResponse
+	43,  // 131: cairn.v1.ClusterService.SimulateLoss:output_type -> cairn.v1.SimulateLossResponse
+	46,  // 132: cairn.v1.ClusterService.PlanRebalance:output_type -> cairn.v1.PlanRebalanceResponse
+	48,  // 133: cairn.v1.ClusterService.StartRebalance:output_type -> cairn.v1.StartRebalanceResponse
+	51,  // 134: cairn.v1.ClusterService.GetAuthority:output_type -> cairn.v1.GetAuthorityResponse
+	56,  // 135: cairn.v1.ClusterService.ReplaceAuthority:output_type -> cairn.v1.ReplaceAuthorityResponse
+	58,  // 136: cairn.v1.ClusterService.FinishAuthority:output_type -> cairn.v1.FinishAuthorityResponse
+	54,  // 137: cairn.v1.ClusterService.RotateKey:output_type -> cairn.v1.RotateKeyResponse
+	15,  // 138: cairn.v1.ClusterService.LockCluster:output_type -> cairn.v1.LockClusterResponse
+	17,  // 139: cairn.v1.ClusterService.GetClusterLock:output_type -> cairn.v1.GetClusterLockResponse
+	20,  // 140: cairn.v1.ClusterService.ReplaceRecoveryKey:output_type -> cairn.v1.ReplaceRecoveryKeyResponse
+	22,  // 141: cairn.v1.ClusterService.RebindNode:output_type -> cairn.v1.RebindNodeResponse
+	107, // 142: cairn.v1.ClusterService.ListZones:output_type -> cairn.v1.ListZonesResponse
+	62,  // 143: cairn.v1.NodeService.CreateNodeToken:output_type -> cairn.v1.CreateNodeTokenResponse
+	64,  // 144: cairn.v1.NodeService.ListNodeTokens:output_type -> cairn.v1.ListNodeTokensResponse
+	67,  // 145: cairn.v1.NodeService.DeleteNodeToken:output_type -> cairn.v1.DeleteNodeTokenResponse
+	69,  // 146: cairn.v1.NodeService.ListNodes:output_type -> cairn.v1.ListNodesResponse
+	71,  // 147: cairn.v1.NodeService.GetNode:output_type -> cairn.v1.GetNodeResponse
+	73,  // 148: cairn.v1.NodeService.DrainNode:output_type -> cairn.v1.DrainNodeResponse
+	75,  // 149: cairn.v1.NodeService.SetNodeMaintenance:output_type -> cairn.v1.SetNodeMaintenanceResponse
+	77,  // 150: cairn.v1.NodeService.RemoveNode:output_type -> cairn.v1.RemoveNodeResponse
+	79,  // 151: cairn.v1.NodeService.CheckNodeStop:output_type -> cairn.v1.CheckNodeStopResponse
+	81,  // 152: cairn.v1.NodeService.GetNodeRestart:output_type -> cairn.v1.GetNodeRestartResponse
+	83,  // 153: cairn.v1.NodeService.SetNodeRestart:output_type -> cairn.v1.SetNodeRestartResponse
+	85,  // 154: cairn.v1.NodeService.RestartNode:output_type -> cairn.v1.RestartNodeResponse
+	92,  // 155: cairn.v1.PoolService.ListPools:output_type -> cairn.v1.ListPoolsResponse
+	94,  // 156: cairn.v1.PoolService.GetPool:output_type -> cairn.v1.GetPoolResponse
+	88,  // 157: cairn.v1.PoolService.AddPool:output_type -> cairn.v1.AddPoolResponse
+	90,  // 158: cairn.v1.PoolService.RemovePool:output_type -> cairn.v1.RemovePoolResponse
+	96,  // 159: cairn.v1.PoolService.FreezePool:output_type -> cairn.v1.FreezePoolResponse
+	98,  // 160: cairn.v1.PoolService.ReplacePool:output_type -> cairn.v1.ReplacePoolResponse
+	100, // 161: cairn.v1.PoolService.ListPoolObjects:output_type -> cairn.v1.ListPoolObjectsResponse
+	102, // 162: cairn.v1.PoolService.DeletePoolObject:output_type -> cairn.v1.DeletePoolObjectResponse
+	120, // [120:163] is the sub-list for method output_type
+	77,  // [77:120] is the sub-list for method input_type
+	77,  // [77:77] is the sub-list for extension type_name
+	77,  // [77:77] is the sub-list for extension extendee
+	0,   // [0:77] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_cluster_proto_init() }
@@ -7647,7 +8053,7 @@ func file_cairn_v1_cluster_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_cluster_proto_rawDesc), len(file_cairn_v1_cluster_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   104,
+			NumMessages:   110,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

@@ -1046,6 +1046,9 @@ const (
 	NodeService_SetNodeMaintenance_FullMethodName = "/cairn.v1.NodeService/SetNodeMaintenance"
 	NodeService_RemoveNode_FullMethodName         = "/cairn.v1.NodeService/RemoveNode"
 	NodeService_CheckNodeStop_FullMethodName      = "/cairn.v1.NodeService/CheckNodeStop"
+	NodeService_GetNodeRestart_FullMethodName     = "/cairn.v1.NodeService/GetNodeRestart"
+	NodeService_SetNodeRestart_FullMethodName     = "/cairn.v1.NodeService/SetNodeRestart"
+	NodeService_RestartNode_FullMethodName        = "/cairn.v1.NodeService/RestartNode"
 )
 
 // NodeServiceClient is the client API for NodeService service.
@@ -1075,6 +1078,13 @@ type NodeServiceClient interface {
 	RemoveNode(ctx context.Context, in *RemoveNodeRequest, opts ...grpc.CallOption) (*RemoveNodeResponse, error)
 	// CheckNodeStop reports whether stopping a node now would break the quorum or interrupt shares.
 	CheckNodeStop(ctx context.Context, in *CheckNodeStopRequest, opts ...grpc.CallOption) (*CheckNodeStopResponse, error)
+	// GetNodeRestart returns a node's progress in a rolling restart, and what its restart would do.
+	GetNodeRestart(ctx context.Context, in *GetNodeRestartRequest, opts ...grpc.CallOption) (*GetNodeRestartResponse, error)
+	// SetNodeRestart records a node's progress in a rolling restart. It restarts nothing.
+	SetNodeRestart(ctx context.Context, in *SetNodeRestartRequest, opts ...grpc.CallOption) (*SetNodeRestartResponse, error)
+	// RestartNode makes a node hand its roles over, and start the installed program. It fails with
+	// BUSY while another node stops or the redundancy is reduced. It returns when the stop has begun.
+	RestartNode(ctx context.Context, in *RestartNodeRequest, opts ...grpc.CallOption) (*RestartNodeResponse, error)
 }
 
 type nodeServiceClient struct {
@@ -1175,6 +1185,36 @@ func (c *nodeServiceClient) CheckNodeStop(ctx context.Context, in *CheckNodeStop
 	return out, nil
 }
 
+func (c *nodeServiceClient) GetNodeRestart(ctx context.Context, in *GetNodeRestartRequest, opts ...grpc.CallOption) (*GetNodeRestartResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(GetNodeRestartResponse)
+	err := c.cc.Invoke(ctx, NodeService_GetNodeRestart_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeServiceClient) SetNodeRestart(ctx context.Context, in *SetNodeRestartRequest, opts ...grpc.CallOption) (*SetNodeRestartResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(SetNodeRestartResponse)
+	err := c.cc.Invoke(ctx, NodeService_SetNodeRestart_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *nodeServiceClient) RestartNode(ctx context.Context, in *RestartNodeRequest, opts ...grpc.CallOption) (*RestartNodeResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(RestartNodeResponse)
+	err := c.cc.Invoke(ctx, NodeService_RestartNode_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NodeServiceServer is the server API for NodeService service.
 // All implementations must embed UnimplementedNodeServiceServer
 // for forward compatibility.
@@ -1202,6 +1242,13 @@ type NodeServiceServer interface {
 	RemoveNode(context.Context, *RemoveNodeRequest) (*RemoveNodeResponse, error)
 	// CheckNodeStop reports whether stopping a node now would break the quorum or interrupt shares.
 	CheckNodeStop(context.Context, *CheckNodeStopRequest) (*CheckNodeStopResponse, error)
+	// GetNodeRestart returns a node's progress in a rolling restart, and what its restart would do.
+	GetNodeRestart(context.Context, *GetNodeRestartRequest) (*GetNodeRestartResponse, error)
+	// SetNodeRestart records a node's progress in a rolling restart. It restarts nothing.
+	SetNodeRestart(context.Context, *SetNodeRestartRequest) (*SetNodeRestartResponse, error)
+	// RestartNode makes a node hand its roles over, and start the installed program. It fails with
+	// BUSY while another node stops or the redundancy is reduced. It returns when the stop has begun.
+	RestartNode(context.Context, *RestartNodeRequest) (*RestartNodeResponse, error)
 	mustEmbedUnimplementedNodeServiceServer()
 }
 
@@ -1238,6 +1285,15 @@ func (UnimplementedNodeServiceServer) RemoveNode(context.Context, *RemoveNodeReq
 }
 func (UnimplementedNodeServiceServer) CheckNodeStop(context.Context, *CheckNodeStopRequest) (*CheckNodeStopResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method CheckNodeStop not implemented")
+}
+func (UnimplementedNodeServiceServer) GetNodeRestart(context.Context, *GetNodeRestartRequest) (*GetNodeRestartResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method GetNodeRestart not implemented")
+}
+func (UnimplementedNodeServiceServer) SetNodeRestart(context.Context, *SetNodeRestartRequest) (*SetNodeRestartResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method SetNodeRestart not implemented")
+}
+func (UnimplementedNodeServiceServer) RestartNode(context.Context, *RestartNodeRequest) (*RestartNodeResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method RestartNode not implemented")
 }
 func (UnimplementedNodeServiceServer) mustEmbedUnimplementedNodeServiceServer() {}
 func (UnimplementedNodeServiceServer) testEmbeddedByValue()                     {}
@@ -1422,6 +1478,60 @@ func _NodeService_CheckNodeStop_Handler(srv interface{}, ctx context.Context, de
 	return interceptor(ctx, in, info, handler)
 }
 
+func _NodeService_GetNodeRestart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(GetNodeRestartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).GetNodeRestart(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_GetNodeRestart_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).GetNodeRestart(ctx, req.(*GetNodeRestartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NodeService_SetNodeRestart_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(SetNodeRestartRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).SetNodeRestart(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_SetNodeRestart_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).SetNodeRestart(ctx, req.(*SetNodeRestartRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _NodeService_RestartNode_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(RestartNodeRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NodeServiceServer).RestartNode(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: NodeService_RestartNode_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NodeServiceServer).RestartNode(ctx, req.(*RestartNodeRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // NodeService_ServiceDesc is the grpc.ServiceDesc for NodeService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -1464,6 +1574,18 @@ var NodeService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "CheckNodeStop",
 			Handler:    _NodeService_CheckNodeStop_Handler,
+		},
+		{
+			MethodName: "GetNodeRestart",
+			Handler:    _NodeService_GetNodeRestart_Handler,
+		},
+		{
+			MethodName: "SetNodeRestart",
+			Handler:    _NodeService_SetNodeRestart_Handler,
+		},
+		{
+			MethodName: "RestartNode",
+			Handler:    _NodeService_RestartNode_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
