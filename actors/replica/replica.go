@@ -126,6 +126,8 @@ type Actor struct {
 	// includes all that was committed before the process started.
 	hasCaughtUp atomic.Bool
 	restores    sync.Map // Maps cairn.ReplicaID to *activeRestore.
+	// closeRequests maps a cairn.ReplicaID to the channel on which CloseReplicasIn waits.
+	closeRequests sync.Map
 
 	mu      sync.Mutex
 	infos   map[cairn.PoolID]drivers.Info
@@ -230,6 +232,9 @@ const maxAttempts = 4
 func (a *Actor) Reconcile(ctx context.Context, id string) (actors.Outcome, error) {
 	a.yieldToLockRequest(ctx, cairn.ReplicaID(id))
 	p := &pass{Actor: a, id: cairn.ReplicaID(id)}
+	if err := a.closeIfRequested(ctx, p.id); err != nil {
+		return actors.Outcome{}, fmt.Errorf("replica: close it on its failed disk: %w", err)
+	}
 	if err := p.loadInitialView(ctx); err != nil {
 		return actors.Outcome{}, err
 	}

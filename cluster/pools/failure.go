@@ -24,6 +24,7 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 			}
 			changed()
 		}}
+		probe.isNewDisk = func() bool { return p.isReplaced.Swap(false) }
 		scale, poolLogger := time.Duration(max(1, timeoutScale)), logger.With("pool", p.Config.Name)
 		var latency func() cairn.DiskLatency
 		if probe.UsesTools {
@@ -31,7 +32,7 @@ func (s Set) RunProbes(ctx context.Context, timeoutScale int, changed func(), lo
 			probe.Writes, latency = watcher.progress.Load, watcher.latency
 			running.Go(func() { watcher.run(ctx) })
 		} else {
-			stats := &diskStats{dir: func() string { return p.realPath }, logger: poolLogger, readWrites: completedWrites}
+			stats := &diskStats{dir: func() string { path, _ := p.realPath.Load().(string); return path }, logger: poolLogger, readWrites: completedWrites}
 			probe.meter = &latencyMeter{readLoad: stats.load, timeoutScale: scale}
 			probe.Writes, latency = stats.writes, probe.meter.latency
 		}
@@ -47,8 +48,13 @@ func (p *Pool) Fault() cairn.Fault {
 	if fault := p.outdated.Load(); fault != nil {
 		return *fault
 	}
-	if failure := p.failure.Load(); failure != nil {
-		return DescribeFailure(*failure)
+	failure := p.failure.Load()
+	if failure == nil {
+		return cairn.Fault{}
 	}
-	return cairn.Fault{}
+	fault := DescribeFailure(*failure)
+	if p.MissingDiskError() != nil && !p.isClosing.Load() {
+		fault.Message += "; the server has closed it, so it can be unmounted"
+	}
+	return fault
 }

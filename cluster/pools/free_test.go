@@ -34,7 +34,9 @@ func TestPoolStatusChangeTriggersReregistration(t *testing.T) {
 	s := openStorageAsync(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })
 	<-s.attempted
 	reannounce, log := make(chan struct{}, 1), &strings.Builder{}
-	f := NewFreeSpace(Set{{Config: Config{Name: "fast"}, ID: "n1/fast", storage: s}}, 1, reannounce, nopTracker{}, slog.New(slog.NewTextHandler(log, nil)))
+	p := &Pool{Config: Config{Name: "fast"}, ID: "n1/fast"}
+	p.storage.Store(s)
+	f := NewFreeSpace(Set{p}, 1, reannounce, nopTracker{}, slog.New(slog.NewTextHandler(log, nil)))
 	for _, step := range []struct {
 		notes []string
 		told  int
@@ -74,8 +76,9 @@ func TestChangedCapacityTriggersReregistration(t *testing.T) {
 		"changes all the time": {gib, 0, gib, 2},
 	} {
 		driver := &poolWithNotes{total: tt.start}
-		p := &Pool{ID: "n1/fast", storage: openStorageAsync(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil })}
-		<-p.storage.done
+		p := &Pool{ID: "n1/fast"}
+		p.storage.Store(openStorageAsync(t.Context(), false, func(context.Context, bool) (drivers.Pool, error) { return driver, nil }))
+		<-p.storage.Load().done
 		register := func() {
 			if row, err := p.Describe(t.Context(), nil, nil); err != nil || row.Total != driver.total {
 				t.Fatalf("%s: %+v, %v", name, row, err)

@@ -146,7 +146,10 @@ func (p *Pool) writeLastUse(ctx context.Context, latest time.Time) error {
 
 // admitDisk rejects an outdated disk of a used pool. Any disk can become that of a new or replaced one.
 func (p *Pool) admitDisk(ctx context.Context, driver drivers.Pool, wasUsed bool) error {
-	if p.lastUse = p.findLastUseStore(driver); p.lastUse == nil {
+	if p.failure.Load() == nil { // Otherwise the disk is opened again, and a renewal may still read the field.
+		p.lastUse = p.findLastUseStore(driver)
+	}
+	if p.lastUse == nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, admitTimeout)

@@ -44,7 +44,7 @@ func (b *diskBench) start() {
 }
 
 func (b *diskBench) stop()  { b.stopWatching(); b.must(Set{b.pool}.Close()) }
-func (b *diskBench) crash() { b.stopWatching(); b.must(b.pool.storage.close()) }
+func (b *diskBench) crash() { b.stopWatching(); b.must(b.pool.storage.Load().close()) }
 func (b *diskBench) copy()  { b.must(os.CopyFS(b.path+".other", os.DirFS(b.path))) }
 func (b *diskBench) wait()  { <-time.After(lastUseInterval); synctest.Wait() }
 

@@ -39,9 +39,11 @@ type Pool struct {
 	Config Config
 
 	dataDir    string
-	realPath   string       // Config.Path without symbolic links; set before the driver is available
+	realPath   atomic.Value // Config.Path without symbolic links; set before the driver is available
 	lastUse    lastUseStore // nil if the pool has no disk; set like realPath
-	storage    *storage
+	storage    atomic.Pointer[storage]
+	isClosing  atomic.Bool                              // CloseFailedDisk has not finished
+	isReplaced atomic.Bool                              // its Probe has yet to forget the old disk
 	wasMissing bool                                     // the disk was missing when Set.Drivers was called
 	failure    atomic.Pointer[error]                    // nil unless the pool's Probe has reported a failure
 	latency    atomic.Pointer[func() cairn.DiskLatency] // nil until its Probe runs
@@ -52,17 +54,17 @@ type Pool struct {
 
 // Driver returns the pool's driver. While the disk is missing, it returns a placeholder whose calls
 // all fail with the reason.
-func (p *Pool) Driver() drivers.Pool { return p.storage.currentDriver() }
+func (p *Pool) Driver() drivers.Pool { return p.storage.Load().currentDriver() }
 
 // MissingDiskError returns an error that explains why the disk is missing, or nil if it is
 // available.
-func (p *Pool) MissingDiskError() error { return p.storage.Missing() }
+func (p *Pool) MissingDiskError() error { return p.storage.Load().Missing() }
 
 // Replace creates an empty pool on the disk that replaces a lost one. A dry run only checks the
 // preconditions.
 func (p *Pool) Replace(ctx context.Context, dry bool) error {
-	if !p.Fault().Healthy() {
-		return fmt.Errorf("its failed disk is still open; stop the server, replace the disk, and start the server first: %w", cairn.ErrPrecondition)
+	if err := p.checkFailedDiskIsClosed(); err != nil {
+		return err
 	}
 	if p.MissingDiskError() == nil {
 		return fmt.Errorf("its disk is available, so it is not replaced: %w", cairn.ErrPrecondition)
@@ -70,7 +72,11 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	if err := p.checkMounted(); err != nil || dry {
 		return err
 	}
-	return p.storage.recreateEmptyPool(ctx)
+	if err := p.storage.Load().recreateEmptyPool(ctx); err != nil {
+		return err
+	}
+	p.isReplaced.Store(true)
+	return nil
 }
 
 // checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
@@ -95,7 +101,7 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 		return nil, err
 	}
 	if path, err := filepath.EvalSymlinks(p.Config.Path); err == nil {
-		p.realPath = path
+		p.realPath.Store(path)
 	}
 	// failpoint: pool-opened
 	if err = p.admitDisk(ctx, driver, used); err == nil {
@@ -121,21 +127,21 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 			return pools, fmt.Errorf("pool %q: %w", config.Name, err)
 		}
 		p := &Pool{ID: cairn.MakePoolID(node, config.Name), Config: config, dataDir: dataDir}
-		p.storage = openStorageAsync(ctx, used || config.IsAdded, p.openDriver)
+		p.storage.Store(openStorageAsync(ctx, used || config.IsAdded, p.openDriver))
 		pools = append(pools, p)
 	}
 	openCtx, cancel := context.WithTimeout(ctx, openTimeout)
 	defer cancel()
 	for _, p := range pools {
 		select {
-		case <-p.storage.attempted:
+		case <-p.storage.Load().attempted:
 		case <-openCtx.Done():
 		}
-		switch why := p.storage.lastError(); {
-		case p.storage.Missing() == nil:
+		switch why := p.storage.Load().lastError(); {
+		case p.storage.Load().Missing() == nil:
 		case ctx.Err() != nil:
 			return pools, ctx.Err()
-		case p.Config.IsAdded, (p.storage.used || openCtx.Err() != nil) && !isConfigError(why):
+		case p.Config.IsAdded, (p.storage.Load().used || openCtx.Err() != nil) && !isConfigError(why):
 			logger.Error("pool is missing; the node starts without it and keeps looking for it", "pool", p.Config.Name, "error", why)
 		default:
 			return pools, fmt.Errorf("pool %q: %w", p.Config.Name, why)
@@ -148,19 +154,19 @@ func Open(ctx context.Context, node cairn.NodeID, dataDir string, configs []Conf
 // first, the pool is closed when its driver returns.
 func Add(ctx context.Context, id cairn.PoolID, dataDir string, config Config, mustExist bool) (*Pool, error) {
 	p := &Pool{ID: id, Config: config, dataDir: dataDir}
-	p.storage = openStorageAsync(ctx, false, func(ctx context.Context, _ bool) (drivers.Pool, error) { return p.openDriver(ctx, mustExist) })
+	p.storage.Store(openStorageAsync(ctx, false, func(ctx context.Context, _ bool) (drivers.Pool, error) { return p.openDriver(ctx, mustExist) }))
 	select {
-	case <-p.storage.attempted:
+	case <-p.storage.Load().attempted:
 	case <-ctx.Done():
-		p.storage.cancel()
+		p.storage.Load().cancel()
 		go func() {
-			<-p.storage.done
-			_ = p.storage.close() // The caller has its error already.
+			<-p.storage.Load().done
+			_ = p.storage.Load().close() // The caller has its error already.
 		}()
 		return nil, fmt.Errorf("its storage hangs: %w", cairn.ErrTimeout)
 	}
 	if p.MissingDiskError() != nil {
-		return nil, errors.Join(p.storage.lastError(), p.storage.close())
+		return nil, errors.Join(p.storage.Load().lastError(), p.storage.Load().close())
 	}
 	return p, nil
 }
@@ -169,7 +175,7 @@ func Add(ctx context.Context, id cairn.PoolID, dataDir string, config Config, mu
 // the pool's disk, and does not wait long for one that hangs.
 func (p *Pool) Remove() error {
 	closed := make(chan error, 1)
-	go func() { closed <- p.storage.close() }()
+	go func() { closed <- p.storage.Load().close() }()
 	var err error
 	select {
 	case err = <-closed:
@@ -197,7 +203,7 @@ func (s Set) Close() (err error) {
 		ctx, cancel := context.WithTimeout(context.Background(), timeout)
 		_ = p.renewLastUseUntil(ctx) // A failure has the effect of a crash.
 		cancel()
-		err = errors.Join(err, p.storage.close())
+		err = errors.Join(err, p.storage.Load().close())
 	}
 	return err
 }
@@ -221,8 +227,8 @@ func (s Set) Drivers() map[cairn.PoolID]drivers.Pool {
 	return all
 }
 
-// AwaitMissingDisks waits for the disks that were missing when Drivers was called. It calls found
-// for each pool whose disk returns.
+// AwaitMissingDisks waits for the disks that were missing when Drivers was called, or that
+// CloseFailedDisk has closed. It calls found for each pool whose disk returns.
 func (s Set) AwaitMissingDisks(ctx context.Context, found func(*Pool)) {
 	missing := slices.DeleteFunc(slices.Clone(s), func(p *Pool) bool { return !p.wasMissing })
 	ticker := time.NewTicker(time.Second)

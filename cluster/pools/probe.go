@@ -55,6 +55,7 @@ type Probe struct {
 	Report func(failure error)
 
 	meter     *latencyMeter // may be nil
+	isNewDisk func() bool   // true once after the disk was replaced; may be nil
 	ticks     <-chan time.Time
 	hasFailed bool
 	errors    int // failed checks since the last recovery
@@ -78,7 +79,10 @@ func (p *Probe) Run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		p.goodTicks++
+		if p.goodTicks++; p.isNewDisk != nil && p.isNewDisk() && p.hasFailed {
+			p.hasFailed, p.errors, p.relapses = false, 0, 0
+			p.Report(nil)
+		}
 		driver, before := p.Driver(), failedCalls
 		failedCalls = countFailedCalls(driver)
 		disk, ok := driver.(drivers.DiskChecker)

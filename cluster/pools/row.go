@@ -41,7 +41,7 @@ func supportedProtocols(exporters map[cairn.Protocol]drivers.Exporter, info driv
 // missing. It copies the previous record, old, which may be nil, and adds a fault with the reason.
 func (p *Pool) DescribeMissing(nodeName string, old *cairn.Pool, why error) cairn.Pool {
 	advice := fmt.Sprintf("the pool is used again when its disk is back; if the disk is lost, an administrator can run: cairn pool replace %s/%s", nodeName, p.Config.Name)
-	if cause, ok := errors.AsType[repairableError](p.storage.lastError()); ok {
+	if cause, ok := errors.AsType[repairableError](p.storage.Load().lastError()); ok {
 		advice = cause.Advice()
 	}
 	message := strings.TrimSuffix(why.Error(), ": "+cairn.ErrUnavailable.Error()) + "; " + advice

@@ -66,7 +66,8 @@ func TestAdviceOfDriverReplacesPoolReplace(t *testing.T) {
 		cairn.ErrUnavailable:                      "cairn pool replace oak/fast",
 		partialStorageError{cairn.ErrUnavailable}: "); reconnect the disk",
 	} {
-		p := &Pool{ID: "n1/fast", Config: Config{Name: "fast"}, storage: &storage{lastErr: cause}}
+		p := &Pool{ID: "n1/fast", Config: Config{Name: "fast"}}
+		p.storage.Store(&storage{lastErr: cause})
 		if got := p.DescribeMissing("oak", nil, p.MissingDiskError()).Fault.Message; !strings.HasSuffix(got, want) {
 			t.Errorf("got %q; want it to end in %q", got, want)
 		}

@@ -131,12 +131,12 @@ func TestHungDiskBlocksNeitherOpenNorClose(t *testing.T) {
 		start := time.Now()
 		pools, err := Open(t.Context(), "n1", config.dataDir, config.pools, slog.New(slog.DiscardHandler))
 		mustSucceed(t, err)
-		if pools[0].storage.Missing() != nil || pools[1].storage.Missing() == nil {
-			t.Errorf("missing: %v and %v", pools[0].storage.Missing(), pools[1].storage.Missing())
+		if pools[0].storage.Load().Missing() != nil || pools[1].storage.Load().Missing() == nil {
+			t.Errorf("missing: %v and %v", pools[0].storage.Load().Missing(), pools[1].storage.Load().Missing())
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := pools[1].storage.recreateEmptyPool(ctx); !errors.Is(err, cairn.ErrTimeout) {
+		if err := pools[1].storage.Load().recreateEmptyPool(ctx); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("replace: %v", err)
 		}
 		mustSucceed(t, pools.Close())

@@ -14,17 +14,32 @@ import (
 
 const lookupTimeout = 5 * time.Second
 
-// WatchPool probes and times a pool's disk, or waits for it if it is missing, until ctx is done.
+// WatchPool probes and times a pool's disk, waits for it if it is missing, and closes it if it is
+// dead, until ctx is done.
 func (n *Node) WatchPool(ctx context.Context, p *pools.Pool) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	changed := func() { signal(n.poolChanged) }
 	running.Go(func() { pools.Set{p}.RunProbes(ctx, n.config.Patience, changed, n.config.Logger) })
-	pools.Set{p}.AwaitMissingDisks(ctx, func(*pools.Pool) {
-		n.config.Logger.Info("pool is available again", "pool", p.Config.Name)
-		n.Replicas.SetPool(p.ID, p.Driver())
+	for {
+		pools.Set{p}.AwaitMissingDisks(ctx, func(*pools.Pool) {
+			n.config.Logger.Info("pool is available again", "pool", p.Config.Name)
+			n.Replicas.SetPool(p.ID, p.Driver())
+			changed()
+		})
+		if !p.AwaitUnreadableDisk(ctx, n.config.Patience) {
+			return
+		}
+		err := p.CloseFailedDisk(ctx, func(ctx context.Context) error {
+			n.Replicas.SetPool(p.ID, p.Driver())
+			return n.Replicas.CloseReplicasIn(ctx, p.ID)
+		})
+		if err != nil { // ctx is done.
+			return
+		}
+		n.config.Logger.Warn("pool's failed disk is closed, and can be unmounted", "pool", p.Config.Name)
 		changed()
-	})
+	}
 }
 
 // Republish makes the node publish its addresses and pools to the cluster again.
@@ -95,10 +110,10 @@ func (n *Node) publishWithRetry(ctx context.Context) error {
 func (n *Node) DescribePools(ctx context.Context, describe func(context.Context, *pools.Pool) (cairn.Pool, error)) (rows []cairn.Pool, err error) {
 	for _, p := range n.config.Pools() {
 		var row cairn.Pool
-		if cause := p.MissingDiskError(); cause != nil {
-			row = p.DescribeMissing(n.Member.Identity().Name, n.lookupPoolRecord(ctx, p.ID), cause)
-		} else if fault := p.Fault(); !fault.Healthy() {
+		if fault := p.Fault(); !fault.Healthy() {
 			row = p.DescribeFaulty(n.lookupPoolRecord(ctx, p.ID), fault)
+		} else if cause := p.MissingDiskError(); cause != nil {
+			row = p.DescribeMissing(n.Member.Identity().Name, n.lookupPoolRecord(ctx, p.ID), cause)
 		} else if row, err = describe(ctx, p); err != nil {
 			if n.Member.Announced() { // The disk may be failing, which must not stop the server.
 				return nil, fmt.Errorf("%w: %w", err, cairn.ErrUnavailable)
