@@ -63,7 +63,8 @@ const (
 	// QUOTA.
 	CauseQuotaLimit Cause = "QUOTA_LIMIT"
 	// Placement rejected every pool. `size` is in bytes. `type` and `protocol` are empty if the
-	// failure also depends on other constraints. Reason: CAPACITY, NOT_SUPPORTED.
+	// failure also depends on other constraints. `name` is a draining node or a frozen pool. Reason:
+	// CAPACITY, NOT_SUPPORTED.
 	CauseNoPoolFits Cause = "NO_POOL_FITS"
 	// No pool serves the protocol in the way that the request needs. Reason: NOT_SUPPORTED,
 	// PRECONDITION, INVALID.
@@ -158,7 +159,7 @@ func Causes() map[Cause][]string {
 		CauseInGroupSnapshot:   {"group", "snapshot", "project"},
 		CauseRevertDeletes:     {"ids", "names"},
 		CauseQuotaLimit:        {"project", "limit", "needed"},
-		CauseNoPoolFits:        {"size", "type", "protocol", "obstacle"},
+		CauseNoPoolFits:        {"size", "type", "protocol", "obstacle", "name"},
 		CauseNotServed:         {"protocol", "obstacle"},
 		CauseRestoreTooSmall:   {"backup"},
 		CauseMoving:            {"resource", "project"},

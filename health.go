@@ -34,7 +34,29 @@ type Condition struct {
 	IsStandbyIntact bool
 	// IsWitness is true if the node that is down is the witness.
 	IsWitness bool
+	// Origin is the zero value unless the state of one node or pool causes the condition.
+	Origin Origin
 }
+
+// Origin is the node or pool on which an operator has to act to end a condition.
+type Origin struct {
+	State OriginState
+	Name  string // NODE, or NODE/POOL
+}
+
+// OriginState is the state of an Origin. The values are also the obstacles of CauseNoPoolFits.
+type OriginState string
+
+// The states of a node, and those of a pool.
+const (
+	OriginDown        OriginState = "down"
+	OriginLost        OriginState = "lost"        // It is down, and must join again.
+	OriginMaintenance OriginState = "maintenance" // It is down, and its replicas are not rebuilt.
+	OriginDraining    OriginState = "draining"
+
+	OriginFailed OriginState = "failed" // Its disk has failed, or is missing.
+	OriginFrozen OriginState = "frozen"
+)
 
 // HealthOf returns the worst health level among the conditions.
 func HealthOf(conditions []Condition) Health {

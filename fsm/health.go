@@ -47,6 +47,10 @@ func (v *View) ShareConditions(s *cairn.Share) []cairn.Condition {
 		all = append(all, v.resumptionConditions(s)...)
 		all = append(all, v.standbyConditions(s)...)
 		all = append(all, v.missingReplicaConditions(s)...)
+		// While a rebuilt cluster waits for its nodes, each has a condition, and the restore has one.
+		if slices.ContainsFunc(all, func(c cairn.Condition) bool { return c.Reason == cairn.ReasonRestoring }) {
+			all = slices.DeleteFunc(all, func(c cairn.Condition) bool { return c.Origin.State == cairn.OriginLost })
+		}
 		if server := v.serverOf(s); server != nil && !server.Fault.Healthy() && s.Fault.Healthy() {
 			all = append(all, cairn.Condition{
 				Health: cairn.HealthDegraded, Reason: cairn.ReasonServerFault, Since: server.Fault.At,
@@ -69,9 +73,9 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 	c := cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonReplicaFault, Message: s.Fault.Message, Since: s.Fault.At}
 	switch s.Fault.Code {
 	case cairn.FaultNodeDown:
-		c.Reason = cairn.ReasonNodeDown
+		c.Reason, c.Origin = cairn.ReasonNodeDown, v.originOfOutage(v.Replica(s.Active))
 	case cairn.FaultPool:
-		c.Reason = cairn.ReasonPoolFault
+		c.Reason, c.Origin = cairn.ReasonPoolFault, v.originOfOutage(v.Replica(s.Active))
 	case cairn.FaultKey:
 		c.Reason = cairn.ReasonKeyUnavailable
 	case cairn.FaultNoSpace, cairn.FaultInUse, cairn.FaultDataLoss, cairn.FaultUnsupport, cairn.FaultNoRevert:
@@ -84,6 +88,28 @@ func (v *View) faultCondition(s *cairn.Share) cairn.Condition {
 		c.Health = cairn.HealthDegraded
 	}
 	return c
+}
+
+// originOfOutage returns the node of a replica if that is down, or its pool if that has a fault.
+func (v *View) originOfOutage(r *cairn.Replica) cairn.Origin {
+	switch {
+	case r == nil:
+	case v.Node(r.Node).State == cairn.NodeDown:
+		return originOfDownNode(v.Node(r.Node))
+	case !v.Pool(r.Pool).Fault.Healthy():
+		return cairn.Origin{State: cairn.OriginFailed, Name: v.poolRef(v.Pool(r.Pool)).Name}
+	}
+	return cairn.Origin{}
+}
+
+func originOfDownNode(n *cairn.Node) cairn.Origin {
+	switch {
+	case n.Lost:
+		return cairn.Origin{State: cairn.OriginLost, Name: n.Name}
+	case n.MaintenanceUntil != 0:
+		return cairn.Origin{State: cairn.OriginMaintenance, Name: n.Name}
+	}
+	return cairn.Origin{State: cairn.OriginDown, Name: n.Name}
 }
 
 // copiesConditions returns a condition if a synchronous volume makes its hosts wait for mirrors or
@@ -136,7 +162,7 @@ func (v *View) standbyConditions(s *cairn.Share) (all []cairn.Condition) {
 			continue
 		}
 		node, pool := v.Node(r.Node), v.Pool(r.Pool)
-		c := cairn.Condition{Health: cairn.HealthAtRisk, Reason: cairn.ReasonStandbyFault}
+		c := cairn.Condition{Health: cairn.HealthAtRisk, Reason: cairn.ReasonStandbyFault, Origin: v.originOfOutage(r)}
 		standby := "the " + noun + " in pool " + v.poolRef(pool).Name
 		if r.IsAsync {
 			standby = "the standby in pool " + v.poolRef(pool).Name
@@ -244,7 +270,10 @@ func (v *View) NodeConditions(n *cairn.Node) []cairn.Condition {
 }
 
 func nodeDownCondition(n *cairn.Node) cairn.Condition {
-	return cairn.Condition{Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt, IsWitness: n.IsWitness}
+	return cairn.Condition{
+		Health: cairn.HealthUnavailable, Reason: cairn.ReasonNodeDown, Message: "node " + n.Name + " is down", Since: n.DownAt,
+		IsWitness: n.IsWitness, Origin: originOfDownNode(n),
+	}
 }
 
 // appendLoopFailureConditions appends a condition for each failing background loop of the resource.

@@ -134,7 +134,7 @@ func TestConnectedClientsAreCounted(t *testing.T) {
 		to.TargetPortal = front.Host + ":10809"
 		forwarded := c.openWithQEMU(to)
 		c.mustSucceed(forwarded.VerifyBlocks(1))
-		expectOutput("is not safe to stop now; volume default/db: client ", "node", "ok-to-stop", front.Name)
+		expectOutput("volume default/db: client ", "node", "ok-to-stop", front.Name)
 		expectOutput("volume default/db: client ", "node", "drain", front.Name, "--dry-run")
 		forwarded.Close()
 		awaitApproval()

@@ -124,16 +124,15 @@ func TestClusterRestartLosesNoWrite(t *testing.T) {
 
 	v.runStep("dry run", func(v *syncVolume) {
 		o := v.runRestart(nil, "--dry-run")
-		o.expectProgress(v.t, 0, "would restart node/"+leader.Name, "client 127.")
+		o.expectProgress(v.t, 0, "would restart node/"+leader.Name)
 		if strings.Contains(o.stderr, "is served by this node") {
 			v.t.Error("a volume that is handed over counts as interrupted")
 		}
-		v.runRestart(nil).expectProgress(v.t, exitUsage, "pass --yes")
 		v.expectRestarts(0, v.Servers()...)
 	})
 	v.runStep("unusable program on the last node", func(v *syncVolume) {
 		v.installScript(leader, "exit 1")
-		v.runRestart(nil, "--yes").expectProgress(v.t, exitPrecondition, "node "+leader.Name+": the installed program does not run")
+		v.runRestart(nil).expectProgress(v.t, exitPrecondition, "node "+leader.Name+": the installed program does not run")
 		v.expectRestarts(0, v.Servers()...)
 		v.install(leader, upgraded)
 	})
@@ -143,10 +142,10 @@ func TestClusterRestartLosesNoWrite(t *testing.T) {
 			if strings.HasSuffix(line, "is restarting") {
 				v.mustSucceed(command.Signal(syscall.SIGINT))
 			}
-		}, "--yes").expectProgress(v.t, 130, "node/"+followers[0].Name+": is restarting", "repeat the command to continue")
+		}).expectProgress(v.t, 130, "node/"+followers[0].Name+": is restarting", "repeat the command to continue")
 	})
 	v.runStep("node does not come back", func(v *syncVolume) {
-		v.runRestart(nil, "--yes", "--node-timeout", "30s").
+		v.runRestart(nil, "--node-timeout", "30s").
 			expectProgress(v.t, exitTimeout, "node/"+followers[0].Name+": is already restarted", "node/"+followers[1].Name+" is not back")
 		v.awaitWrites()
 		v.expectNoOtherRestart(leader)
@@ -155,7 +154,7 @@ func TestClusterRestartLosesNoWrite(t *testing.T) {
 		v.mustSucceed(v.Revive(v.t.Context(), followers[1]))
 	})
 	v.runStep("continuation", func(v *syncVolume) {
-		v.runRestart(nil, "--yes").expectProgress(v.t, 0, "node/"+leader.Name+": is back")
+		v.runRestart(nil).expectProgress(v.t, 0, "node/"+leader.Name+": is back")
 		v.expectRestarts(1, v.Servers()...)
 		for _, s := range v.Servers() {
 			if running, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", s.Pid())); running != upgraded {

@@ -293,7 +293,7 @@ func explainMissingNodes(v *fsm.View, share *cairn.Share, t *cairn.ShareType, re
 		reason += fmt.Sprintf("; the types %s and %s work on any pool", cairn.LocalShareType, cairn.MirroredShareType)
 	}
 	err = fmt.Errorf("no pool serves type %s over %s (%s): %w", t.Name, share.Protocol, reason, err)
-	return cairn.CauseNoPoolFits.Wrap(err, share.Size, t.Name, share.Protocol, obstacle)
+	return cairn.CauseNoPoolFits.Wrap(err, share.Size, t.Name, share.Protocol, obstacle, "")
 }
 
 // resolveShareType returns the type that a new share names, or the default type of its format.

@@ -267,10 +267,24 @@ func noPoolFitsError(req Request, verdicts []Verdict) error {
 		reasons = append(reasons, fmt.Sprintf("and %d more pools", more))
 	}
 	err := fmt.Errorf("no pool fits a %s of %s: %s: %w", req.kind(), cairn.FormatSize(req.Size), strings.Join(reasons, "; "), cause)
+	closed := findClosedPool(verdicts)
 	if req.Type == nil || req.hasOtherConstraints() {
-		return cairn.CauseNoPoolFits.Wrap(err, req.Size, "", "", "")
+		return cairn.CauseNoPoolFits.Wrap(err, req.Size, "", "", closed.State, closed.Name)
 	}
-	return cairn.CauseNoPoolFits.Wrap(err, req.Size, req.Type.Name, req.Protocol, "")
+	return cairn.CauseNoPoolFits.Wrap(err, req.Size, req.Type.Name, req.Protocol, closed.State, closed.Name)
+}
+
+// findClosedPool returns a node or pool that an operator has closed for new replicas, if there is one.
+func findClosedPool(verdicts []Verdict) cairn.Origin {
+	for _, v := range verdicts {
+		switch v.Filter {
+		case "draining":
+			return cairn.Origin{State: cairn.OriginDraining, Name: v.Node}
+		case "frozen":
+			return cairn.Origin{State: cairn.OriginFrozen, Name: v.Node + "/" + v.PoolName}
+		}
+	}
+	return cairn.Origin{}
 }
 
 // hasOtherConstraints reports whether more than its size, type and protocol restricts the request.

@@ -173,6 +173,9 @@ func explainMissingReplica(v *fsm.View, c cairn.Condition) cairn.Condition {
 	planner := Planner{Free: func(cairn.PoolID) int64 { return -1 }}
 	if _, err := planner.PlaceRepair(v, v.Share(cairn.ShareID(c.Resource.ID)), nil, 0); err != nil {
 		c.Message += ", and " + strings.TrimSuffix(strings.TrimSuffix(err.Error(), ": "+cairn.ErrCapacity.Error()), ": "+cairn.ErrNotSupported.Error())
+		if cause, args := cairn.CauseOf(err); cause == cairn.CauseNoPoolFits {
+			c.Origin = cairn.Origin{State: cairn.OriginState(args["obstacle"]), Name: args["name"]}
+		}
 	}
 	return c
 }

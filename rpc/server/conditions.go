@@ -67,7 +67,7 @@ func (s *clusterService) GetHealth(ctx context.Context, req *pb.GetHealthRequest
 		response.StateBackups = stateBackupsPB(v)
 	}
 	if isClusterWide && hasQuorum {
-		response.Notes = append(twoVoterNotes(v, status), lockNotes(v)...)
+		response.Notes = slices.Concat(twoVoterNotes(v, status), lockNotes(v), closedNodeNotes(v))
 	}
 	return response, nil
 }
@@ -162,12 +162,58 @@ func conditionsPB(conditions []cairn.Condition) (out []*pb.Condition) {
 	return out
 }
 
-// remediationAdvice returns advice for an operator about a condition. All commands in the advice
-// are read-only.
+// originAdvice returns the step on the node or pool that causes a condition, or "".
+func originAdvice(c cairn.Condition, target string) string {
+	name := c.Origin.Name
+	switch {
+	case c.IsWitness:
+	case c.Origin.State == cairn.OriginLost:
+		return "node " + name + " must join again; an administrator runs cairn node join on its machine, with the token from: cairn node token create --rejoin --name " + name
+	case c.Origin.State == cairn.OriginMaintenance && c.Reason == cairn.ReasonStandbyDown:
+		return "start node " + name + "; its replicas are not rebuilt until its maintenance ends, so if it stays down, an operator can run: cairn node maintenance " + name + " --end"
+	case c.Origin.State == cairn.OriginDown && c.Reason == cairn.ReasonStandbyDown:
+		return "start node " + name + "; if it stays down, and another node has room: cairn replica add " + target
+	case c.Origin.State == cairn.OriginDraining:
+		return "node " + name + " takes no new replicas; unless it is being retired, an operator can run: cairn node drain " + name + " --undo"
+	case c.Origin.State == cairn.OriginFrozen:
+		return "pool " + name + " takes no new replicas; unless it is being retired, an operator can run: cairn pool thaw " + name
+	case c.Origin.State == cairn.OriginFailed:
+		return failedPoolAdvice(name)
+	}
+	return ""
+}
+
+func failedPoolAdvice(pool string) string {
+	return "repair the disk of pool " + pool + "; if it is lost, unmount it (umount -l), and mount an empty one in its place; an administrator then runs: cairn pool replace " + pool
+}
+
+// recycleBinAdvice names the share by its ID, because another share may have its name by now.
+func recycleBinAdvice(s *cairn.Share) string {
+	return fmt.Sprintf("restore it, or delete it permanently: cairn %s delete %s --now --project %s", s.Ref().Kind, s.ID, s.Project)
+}
+
+// closedNodeNotes reminds operators of each drain and maintenance window of a node that is up.
+func closedNodeNotes(v *fsm.View) (notes []string) {
+	for n := range v.NodesByName() {
+		if n.State == cairn.NodeUp && n.Draining && !n.IsRetiring {
+			notes = append(notes, fmt.Sprintf("node %s is drained, and takes no new replicas; to end that, an operator can run: cairn node drain %[1]s --undo", n.Name))
+		}
+		if n.State == cairn.NodeUp && n.MaintenanceUntil != 0 {
+			notes = append(notes, fmt.Sprintf("node %s is in maintenance, so its replicas would not be rebuilt; to end that, an operator can run: cairn node maintenance %[1]s --end", n.Name))
+		}
+	}
+	return notes
+}
+
+// remediationAdvice returns advice for an operator about a condition. Its commands are safe to
+// paste: one that can lose data asks for confirmation.
 func remediationAdvice(c cairn.Condition) string {
 	target := c.Resource.String()
 	if c.Project != "" {
 		target += " --project " + string(c.Project)
+	}
+	if advice := originAdvice(c, target); advice != "" {
+		return advice
 	}
 	switch isShare := c.Resource.Kind == cairn.KindShare; {
 	case isShare && c.Reason == cairn.ReasonTooFewCopies:
@@ -191,12 +237,15 @@ func remediationAdvice(c cairn.Condition) string {
 		if c.IsWitness {
 			return "start the witness, or check its network and log; if the machine is lost, join another witness, which replaces it: cairn node join --help"
 		}
-		return "start the node's server, or check its network and log; if the machine is lost: cairn node remove --help"
+		return "start the node's server, or check its network and log; if the machine is lost, see what its removal loses: cairn node remove " + c.Origin.Name + " --force --dry-run"
 	case cairn.ReasonNodeUnreachable:
 		return "check the node's firewall, cable, switch port and MTU; it returns by itself after the repair"
 	case cairn.ReasonLinkBroken:
 		return "check the firewalls, routes and MTU between these nodes, in both directions; an operator can list their addresses: cairn node list; cairn cluster network show"
 	case cairn.ReasonPoolFault:
+		if c.Resource.Kind == cairn.KindPool {
+			return failedPoolAdvice(c.Resource.Name)
+		}
 		return "check the pool's disk: cairn why " + target
 	case cairn.ReasonPoolSlow:
 		return "check the disk, its cable and the kernel's log; move its replicas away before you replace it: cairn why " + target
@@ -211,8 +260,6 @@ func remediationAdvice(c cairn.Condition) string {
 		return "fix the cause, such as a security service's password; the node keeps trying: cairn why " + target
 	case cairn.ReasonStandbysApart:
 		return "wait for the moves that are running, or bring a standby of each share to one node: cairn share move --help"
-	case cairn.ReasonStandbyDown:
-		return "start the node, or add another replica: cairn replica list " + target
 	case cairn.ReasonZoneAtRisk:
 		return "an administrator can move replicas to other zones: cairn rebalance --dry-run"
 	case cairn.ReasonTooFewCopies:
@@ -350,6 +397,9 @@ func (q *explainer) addHealthConditionLines(f *facts, conditions []cairn.Conditi
 			text += "; last successful run " + q.formatAge(c.LastSuccess) + " ago"
 		}
 		f.addLine("health", "%s", text)
+		if c.Reason == cairn.ReasonPoolFault && c.Resource.Kind == cairn.KindPool {
+			f.addLine("next step", "%s", remediationAdvice(c))
+		}
 	}
 }
 

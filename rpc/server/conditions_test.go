@@ -104,8 +104,8 @@ func TestAdviceRetainsAnIntactStandby(t *testing.T) {
 			}
 			all := response.GetConditions()
 			i := slices.IndexFunc(all, func(c *pb.Condition) bool { return c.GetReason() == string(cairn.ReasonStandbyFault) })
-			if i < 0 || strings.Contains(all[i].GetNextStep(), "replica remove") != test.mayReplace {
-				t.Errorf("got %v; want a standby_fault that advises a removal: %v", all, test.mayReplace)
+			if i < 0 || strings.Contains(all[i].GetNextStep(), "pool replace n2/") != test.mayReplace {
+				t.Errorf("got %v; want a standby_fault that advises a replacement: %v", all, test.mayReplace)
 			}
 		})
 	}
@@ -117,6 +117,7 @@ func TestAdviceForNodesAndLinks(t *testing.T) {
 		want      string
 	}{
 		"storage node": {cairn.Condition{Reason: cairn.ReasonNodeDown}, "cairn node remove"},
+		"lost node":    {cairn.Condition{Reason: cairn.ReasonNodeDown, Origin: cairn.Origin{State: cairn.OriginLost, Name: "n2"}}, "--rejoin --name n2"},
 		"witness":      {cairn.Condition{Reason: cairn.ReasonNodeDown, IsWitness: true}, "join another witness"},
 		"home folder":  {cairn.Condition{Reason: cairn.LoopPermissions.Reason(), Message: "permissions fails on node n1: home folders existed already"}, "rename"},
 		"path":         {cairn.Condition{Reason: cairn.ReasonLinkBroken}, "cairn cluster network show"},

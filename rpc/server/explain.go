@@ -352,6 +352,9 @@ func (q *explainer) explainNode(n *cairn.Node) *pb.WhyResponse {
 	conditions := q.view.NodeConditions(q.raft.nodeWithCurrentLiveness(n))
 	q.addHealthConditionLines(&f, conditions)
 	f.addLine("raft", "%s", cmp.Or(q.raft.raftRole(n.ID), "not a member"))
+	if q.raft.raftRole(n.ID) == "non-voter" {
+		f.addLine("votes", "one, three or five nodes vote; any other node replaces a voter that fails or leaves")
+	}
 	if n.IsWitness {
 		f.addLine("role", "witness: it has no pool and no keys, and serves no client")
 	}

@@ -322,7 +322,7 @@ func describeNodeStopImpact(v *fsm.View, n *cairn.Node, raft Status, isClean boo
 // describeLossOfActive returns what happens to a share when the node of its active replica stops.
 // A failover interrupts clients too, so it is still a reason not to stop the node.
 func describeLossOfActive(v *fsm.View, s *cairn.Share, node cairn.NodeID, keepsQuorum bool) string {
-	const advice = "; to avoid that, drain the node or promote another replica first"
+	const advice = "; to avoid that, drain the node first"
 	t := v.Type(s.Type)
 	standbys := policy.Candidates(v, s)
 	_, lacksCopies := handover.CopiesWithoutNode(v, s.ID, node)

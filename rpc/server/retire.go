@@ -244,7 +244,7 @@ func (s *Server) describeRetirement(v *fsm.View, replicas iter.Seq[*cairn.Replic
 		case v.Node(r.Node).State == cairn.NodeDown && r.Want.Presence != cairn.Present:
 			wait = "its replica is replaced, but cannot be deleted while the node is down; start it, or remove the node by force if it is lost"
 		case share.Bin.At != 0 && share.Status != cairn.StatusDeleting:
-			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; purge or restore it"
+			wait = "it is in the recycle bin until " + formatTimestamp(share.Bin.Until) + "; " + recycleBinAdvice(share)
 			if share.Bin.HasLocks {
 				wait = "it is in the recycle bin, and has locked snapshots; restore it"
 			}

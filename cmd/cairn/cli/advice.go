@@ -71,6 +71,8 @@ var causeAdvice = map[cairn.Cause]string{
 var obstacleAdvice = map[string]string{
 	"disabled":          "an administrator can run: `cairn protocol enable {protocol}`",
 	"size_not_enforced": "to accept that, an administrator can run: `cairn protocol enable {protocol} ignore_size=true`",
+	"draining":          "unless {name} is being retired, an operator can run: `cairn node drain {name} --undo`",
+	"frozen":            "unless {name} is being retired, an operator can run: `cairn pool thaw {name}`",
 	"not_started":       "an administrator can see: `cairn protocol list`",
 }
 

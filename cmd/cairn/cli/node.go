@@ -133,6 +133,9 @@ again and ends cairn node retire, but moves nothing back.`,
 				for _, why := range append(resp.GetNotes(), resp.GetStaying()...) {
 					r.notef("%s", why)
 				}
+				if !r.flags.change.dryRun {
+					r.notef("to end the drain later, run: %s", r.suggestCommand("cairn node drain %s --undo", resp.GetNode().GetName()))
+				}
 			}
 			if err := r.print(nodeView.newRowResult(resp.GetNode())); err != nil || len(resp.GetStaying()) == 0 {
 				return err
@@ -206,7 +209,15 @@ func leaveCluster(ctx context.Context, r *runner, name string) error {
 // nodeNotEmptyError returns the error for a node that cannot leave because it still has replicas.
 func nodeNotEmptyError(resp *pb.DrainNodeResponse) error {
 	name := resp.GetNode().GetName()
+	if resp.GetNode().GetState() == string(cairn.NodeDown) {
+		return downNodeError(resp.GetNode())
+	}
 	return fmt.Errorf("node/%s: holds %s: %w; to move them and remove the node: cairn node retire %[1]s", name, formatShareCountAndNames(resp.GetShares()), cairn.ErrInUse)
+}
+
+// downNodeError is for a node whose replicas cannot move, because it is down.
+func downNodeError(n *pb.Node) error {
+	return &messageError{fmt.Sprintf("node/%s: is down, and has replicas; start it, or if it is lost, run: cairn node remove %[1]s --force", n.GetName()), cairn.ErrInUse}
 }
 
 func (a *App) newNodeRemoveCmd() *cobra.Command {
@@ -246,10 +257,12 @@ never come back. It asks for confirmation; without a terminal, pass --yes. The d
 // removeNode removes a node. warned has the notes that the command has printed already.
 func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool, warned []string) error {
 	resp, err := r.RemoveNode(ctx, &pb.RemoveNodeRequest{Mutation: r.newMutationOptions(), Node: node.GetId(), Force: force})
-	if err != nil {
+	ref := nodeView.ref(node)
+	if cause, _ := cairn.CauseOf(err); cause == cairn.CauseNodeNotEmpty && node.GetState() == string(cairn.NodeDown) {
+		return downNodeError(node)
+	} else if err != nil {
 		return err
 	}
-	ref := nodeView.ref(node)
 	r.printNewNotes(ref, resp.GetNotes(), warned)
 	lost := ""
 	if shares := resp.GetLostShares(); len(shares) > 0 {
@@ -258,6 +271,9 @@ func removeNode(ctx context.Context, r *runner, node *pb.Node, force bool, warne
 	r.printIfDryRun("remove %s%s", ref, lost)
 	if lost != "" && !r.flags.change.dryRun {
 		r.notef("%s is removed%s", ref, lost)
+	}
+	if !r.flags.change.dryRun && node.GetState() == string(cairn.NodeUp) {
+		r.notef("the server of %s stops by itself; on that machine, run: systemctl disable %s", ref, serviceOf(node))
 	}
 	return r.print(newMessageResult(ref, ref+" "+r.verbOrDryRunText("removed"), resp))
 }
@@ -291,7 +307,11 @@ func (a *App) newNodeOkToStopCmd() *cobra.Command {
 				return err
 			}
 			if !resp.GetOk() {
-				return preconditionf("%s: is not safe to stop now; %s", ref, strings.Join(resp.GetReasons(), "; "))
+				advice := "the output has the reasons"
+				if strings.Contains(line, "is served by this node") {
+					advice = "to move what it serves to other nodes, an operator can run: " + r.suggestCommand("cairn node drain %s", shellQuote(name))
+				}
+				return preconditionf("%s: is not safe to stop now; %s", ref, advice)
 			}
 			return nil
 		},

@@ -91,6 +91,10 @@ server itself lacks the capability to load modules.`,
 		if errors.Is(err, node.ErrRestart) {
 			return &exitCodeError{code: exitRestart}
 		}
+		// A node that was removed is denied for ever. The packaged units do not restart it after this code.
+		if errors.Is(err, cairn.ErrDenied) && supervisor.Socket != "" {
+			return &exitCodeError{code: exitPrecondition, err: err}
+		}
 		if errors.Is(err, cairn.ErrInUse) && !strings.Contains(err.Error(), "; ") {
 			return fmt.Errorf("%w; stop the server that uses it, or change the configuration; if a killed server still waits for a hung disk, repair that or reboot", err)
 		}
