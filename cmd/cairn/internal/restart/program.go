@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -38,13 +37,8 @@ func FindProgram(name, configPath string) (*Program, error) {
 		return nil, fmt.Errorf("running program: %w", err)
 	}
 	p := &Program{configPath: configPath, running: running}
-	if p.path, err = exec.LookPath(name); err == nil {
-		p.path, err = filepath.Abs(p.path)
-	}
-	if err != nil || !p.isRunningInstalled() { // The parent process may pass any name.
-		if p.path, err = os.Executable(); err != nil {
-			return nil, fmt.Errorf("running program: %w", err)
-		}
+	if p.path, err = findPath(name, running); err != nil {
+		return nil, fmt.Errorf("running program: %w", err)
 	}
 	if p.config, err = os.ReadFile(configPath); err != nil {
 		return nil, fmt.Errorf("configuration: %w", err)
@@ -52,16 +46,28 @@ func FindProgram(name, configPath string) (*Program, error) {
 	return p, nil
 }
 
-// isRunningInstalled compares inodes, because Linux lets nothing write to a running program.
-func (p *Program) isRunningInstalled() bool {
-	installed, err := os.Stat(p.path)
-	return err == nil && os.SameFile(installed, p.running)
+func findPath(name string, running os.FileInfo) (string, error) {
+	if strings.Contains(name, "/") && isSameProgram(name, running) {
+		return filepath.Abs(name)
+	}
+	for _, dir := range filepath.SplitList(os.Getenv("PATH")) {
+		if path := filepath.Join(dir, name); isSameProgram(path, running) {
+			return filepath.Abs(path)
+		}
+	}
+	return os.Executable() // The parent process may pass any name.
+}
+
+// isSameProgram compares inodes, because Linux lets nothing write to a running program.
+func isSameProgram(path string, running os.FileInfo) bool {
+	installed, err := os.Stat(path)
+	return err == nil && os.SameFile(installed, running)
 }
 
 // isOutdated is also true for a file that cannot be read, which check then explains.
 func (p *Program) isOutdated() bool {
 	config, err := os.ReadFile(p.configPath)
-	return err != nil || !bytes.Equal(config, p.config) || !p.isRunningInstalled()
+	return err != nil || !bytes.Equal(config, p.config) || !isSameProgram(p.path, p.running)
 }
 
 // check returns the version of the installed program, if that accepts the configuration, can unlock
