@@ -51,7 +51,13 @@ type ShareType struct {
 	Backups BackupPlan `json:",omitzero" since:"9"`
 	// HasWritableReplicas makes the address of a mirrored share a location of each of its replicas.
 	HasWritableReplicas bool `json:",omitempty" since:"11"`
+	// DefaultFor lists, in order, the projects whose new shares of the type's format get the type if
+	// the request names none. It may contain EveryProject. No two types of a format share an entry.
+	DefaultFor []ProjectID `json:",omitempty" since:"11"`
 }
+
+// EveryProject in ShareType.DefaultFor stands for the projects that have no default of their own.
+const EveryProject ProjectID = "*"
 
 // Values of ShareType.RebuildAfter.
 const (

@@ -129,6 +129,7 @@ func (c *CreateType) apply(tx *Tx) (string, error) {
 	if other := tx.TypeByID(row.ID()); other != nil {
 		return "", wrapf(cairn.ErrExists, "type %s: type %s has its identifier; try again", row.Name, other.Name)
 	}
+	tx.takeOverDefaults(&row)
 	putRow(tx, tx.types, &row)
 	ref := cairn.Ref{Kind: cairn.KindType, Name: row.Name}
 	tx.emitEvent("type.created", "", ref, row.Name)
@@ -185,7 +186,7 @@ func checkType(tx *Tx, t *cairn.ShareType) error {
 	if _, err := t.MinCopies(); err != nil && tx.hasVersion(MirrorsVersion) {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
-	if err := cmp.Or(checkTypeAttributes(t), tx.checkInheritedBackupPlan(t.Backups)); err != nil {
+	if err := cmp.Or(checkTypeAttributes(t), checkDefaultFor(t), tx.checkInheritedBackupPlan(t.Backups)); err != nil {
 		return fmt.Errorf("type %s: %w", t.Name, err)
 	}
 	return checkMetadata(t.Specs)
@@ -237,6 +238,8 @@ func firstDifferingAttribute(a, b *cairn.ShareType) string {
 		return "project access"
 	case a.Backups != b.Backups && b.Backups.When != "":
 		return "backup schedule"
+	case len(b.DefaultFor) > 0 && !slices.Equal(a.DefaultFor, b.DefaultFor):
+		return "list of projects whose default it is"
 	}
 	return ""
 }
@@ -280,6 +283,10 @@ func (c *DeleteType) apply(tx *Tx) (string, error) {
 	old := tx.OfferedType(c.Name)
 	if old == nil {
 		return "", notFoundError(cairn.KindType, c.Name)
+	}
+	if len(old.DefaultFor) > 0 {
+		// New shares would silently get the built-in default type, which has a single replica.
+		return "", wrapf(cairn.ErrInUse, "type %s: is the default of %s; choose another default first", c.Name, describeDefaultScope(old.DefaultFor[0]))
 	}
 	tx.expireCachedImagesOf(c.Name)
 	users := 0

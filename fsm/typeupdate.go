@@ -53,6 +53,7 @@ func (c *UpdateType) apply(tx *Tx) (string, error) {
 		tx.renameType(old.Name, row.Name)
 		tx.emitEvent("type.renamed", "", ref, old.Name, row.Name)
 	}
+	tx.takeOverDefaults(&row)
 	putRow(tx, tx.types, &row)
 	tx.emitEvent("type.updated", "", ref, row.Name)
 	tx.emitBackupPlanEvent("", ref, old.Backups, row.Backups)

@@ -296,11 +296,28 @@ func explainMissingNodes(v *fsm.View, share *cairn.Share, t *cairn.ShareType, re
 	return cairn.CauseNoPoolFits.Wrap(err, share.Size, t.Name, share.Protocol, obstacle, "")
 }
 
+// defaultTypeName returns the type of a new share whose request names none.
+func (c *Creation) defaultTypeName(v *fsm.View, share *cairn.Share) string {
+	format := cmp.Or(share.Format, cairn.FormatFiles)
+	// An adopted object keeps its layout, which a type with mirrors would not match.
+	if chosen := v.ChosenDefaultType(share.Project, format); chosen != nil && c.Adopt == "" {
+		// A repeated request must match its share, which may be older than the choice.
+		if old := v.ShareByName(share.Project, format, share.Name); old != nil {
+			return old.Type
+		}
+		return chosen.Name
+	}
+	if format == cairn.FormatBlock {
+		return cairn.VolumeType
+	}
+	return cairn.DefaultType
+}
+
 // resolveShareType returns the type that a new share names, or the default type of its format.
 func (c *Creation) resolveShareType(v *fsm.View, share *cairn.Share) (*cairn.ShareType, error) {
-	name := cmp.Or(share.Type, cairn.DefaultType)
-	if share.Type == "" && share.Format == cairn.FormatBlock {
-		name = cairn.VolumeType
+	name := share.Type
+	if name == "" {
+		name = c.defaultTypeName(v, share)
 	}
 	kind, builtIn := v.FindTypeForCreation(name), cairn.BuiltInType(name)
 	switch {

@@ -78,6 +78,21 @@ func NamePairType(v *fsm.View, share *cairn.Share) string {
 	return "a type with " + cairn.SpecMinCopies + "=1"
 }
 
+// ProtectingType returns the public built-in type with the most protection for which enough nodes
+// serve the protocol, or nil if none with several replicas qualifies.
+func ProtectingType(v *fsm.View, protocol cairn.Protocol) *cairn.ShareType {
+	for _, name := range []string{cairn.MirroredShareType, cairn.MirroredType, cairn.PairShareType, cairn.PairType, cairn.ReplicatedType, cairn.ReplicatedVolumeType} {
+		t := v.FindTypeForCreation(name)
+		if t == nil || t.Private || t.Format != protocol.Traits().Format || t.DefaultReplicas() < 2 || fsm.CheckProtocolServesType(&cairn.Share{Protocol: protocol}, t) != nil {
+			continue
+		}
+		if len(nodesServing(v, t, protocol)) >= t.DefaultReplicas() {
+			return t
+		}
+	}
+	return nil
+}
+
 func nodesServing(v *fsm.View, t *cairn.ShareType, protocol cairn.Protocol) map[cairn.NodeID]bool {
 	nodes := make(map[cairn.NodeID]bool)
 	for pool := range v.Pools() {

@@ -89,6 +89,9 @@ func (s *clusterService) ExplainPlacement(ctx context.Context, req *pb.ExplainPl
 // findTypeAndProtocol resolves the type and protocol of a share that does not exist yet.
 func (c *caller) findTypeAndProtocol(v *fsm.View, typeName, protocolName string) (*cairn.ShareType, cairn.Protocol, error) {
 	shareType := v.FindTypeForCreation(cmp.Or(typeName, cairn.DefaultType))
+	if typeName == "" {
+		shareType = cmp.Or(v.ChosenDefaultType(c.defaultProject(), cairn.FormatFiles), shareType)
+	}
 	if shareType == nil || !c.canSeeType(shareType) {
 		return nil, "", typeNotFoundError(typeName)
 	}

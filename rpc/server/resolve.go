@@ -30,10 +30,14 @@ func (c *caller) canSeeGroup(g *cairn.Group) bool { return c.canSee(g.Project) }
 // canFindShare reports whether the caller sees the share, and the recycle bin does not hide it.
 func (c *caller) canFindShare(s *cairn.Share) bool { return !s.Bin.Closed && c.canSee(s.Project) }
 
+func (c *caller) defaultProject() cairn.ProjectID {
+	return cmp.Or(c.rights.defaultProject, c.boundProject(), cairn.DefaultProject)
+}
+
 // resolveProject returns the requested project, or the caller's default project, and checks that
 // the caller has access to it.
 func (c *caller) resolveProject(requested string) (cairn.ProjectID, error) {
-	project := cmp.Or(cairn.ProjectID(requested), c.rights.defaultProject, c.boundProject(), cairn.DefaultProject)
+	project := cmp.Or(cairn.ProjectID(requested), c.defaultProject())
 	switch role := c.rights.roleIn(project); {
 	case c.canSee(project):
 		return project, cairn.CheckName("project", string(project))

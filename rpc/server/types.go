@@ -51,13 +51,18 @@ var boolSpecs = map[string]boolSpec{
 	"mount_snapshot_support":             func(t *cairn.ShareType) *bool { return &t.MountSnapshots },
 }
 
+func sortedProjectIDs(names []string) (ids []cairn.ProjectID) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		ids = append(ids, cairn.ProjectID(name))
+	}
+	return ids
+}
+
 // parseShareType validates a share type and its extra specs, and converts it to its stored form.
 func parseShareType(t *pb.ShareType) (cairn.ShareType, error) {
 	row := cairn.ShareType{Name: t.GetName(), Description: t.GetDescription(), Format: cairn.Format(t.GetFormat())}
 	row.DisplayName, row.Private, row.Annotations = t.GetDisplayName(), t.GetPrivate(), t.GetAnnotations()
-	for _, project := range slices.Compact(slices.Sorted(slices.Values(t.GetProjects()))) {
-		row.Projects = append(row.Projects, cairn.ProjectID(project))
-	}
+	row.Projects, row.DefaultFor = sortedProjectIDs(t.GetProjects()), sortedProjectIDs(t.GetDefaultFor())
 	if err := checkMetadata(row.Annotations); err != nil {
 		return row, fmt.Errorf("annotations: %w", err)
 	}
@@ -253,6 +258,9 @@ func typePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	for _, project := range t.Projects {
 		out.Projects = append(out.Projects, string(project))
 	}
+	for _, project := range t.DefaultFor {
+		out.DefaultFor = append(out.DefaultFor, string(project))
+	}
 	return out
 }
 
@@ -266,6 +274,7 @@ func (c *caller) visibleTypePB(v *fsm.View, t *cairn.ShareType) *pb.ShareType {
 	if c.boundProject() != "" {
 		out.Projects = nil
 	}
+	out.DefaultFor = slices.DeleteFunc(out.DefaultFor, func(project string) bool { return project != allProjects && !c.canSee(cairn.ProjectID(project)) })
 	return out
 }
 
@@ -333,7 +342,12 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 	if err != nil {
 		return nil, err
 	}
-	response := &pb.ListTypesResponse{ServedProtocols: listServedProtocols(v)}
+	response := &pb.ListTypesResponse{ServedProtocols: listServedProtocols(v), ProtectingTypes: map[string]string{}}
+	for _, protocol := range response.GetServedProtocols() {
+		if t := placement.ProtectingType(v, cairn.Protocol(protocol)); t != nil {
+			response.ProtectingTypes[protocol] = t.Name
+		}
+	}
 	for t := range filter(v.Types(), callerOf(ctx).canSeeType) {
 		response.Types = append(response.Types, callerOf(ctx).visibleTypePB(v, t))
 	}

@@ -52,10 +52,12 @@ func (s *typeService) UpdateType(ctx context.Context, req *pb.UpdateTypeRequest)
 
 func buildTypeUpdate(v *fsm.View, req *pb.UpdateTypeRequest, backups cairn.BackupPlan) (fsm.Command, error) {
 	if builtIn := v.UnstoredType(req.GetType()); builtIn != nil {
-		// A backup schedule must be able to precede the first share, so it stores the type.
-		onlyBackups := &pb.UpdateTypeRequest{Mutation: req.GetMutation(), Type: req.GetType(), Version: req.GetVersion(), BackupSchedule: req.GetBackupSchedule()}
-		if req.GetBackupSchedule() != nil && req.GetVersion() <= 1 && proto.Equal(req, onlyBackups) {
-			builtIn.Backups = backups
+		// A backup schedule or a default must be able to precede the first share, so it stores the type.
+		storing := &pb.UpdateTypeRequest{
+			Mutation: req.GetMutation(), Type: req.GetType(), Version: req.GetVersion(), BackupSchedule: req.GetBackupSchedule(), AddDefaultFor: req.GetAddDefaultFor(),
+		}
+		if (req.GetBackupSchedule() != nil || len(req.GetAddDefaultFor()) > 0) && req.GetVersion() <= 1 && proto.Equal(req, storing) {
+			builtIn.Backups, builtIn.DefaultFor = backups, sortedProjectIDs(req.GetAddDefaultFor())
 			return &fsm.CreateType{Type: *builtIn}, nil
 		}
 		return nil, fmt.Errorf("type %s: is built in, and can be changed after its first use; until then, create a type with this name to replace it: %w", req.GetType(), cairn.ErrPrecondition)
@@ -106,6 +108,8 @@ func applyTypeChanges(t *pb.ShareType, req *pb.UpdateTypeRequest) {
 	}
 	t.Projects = slices.DeleteFunc(t.Projects, func(project string) bool { return slices.Contains(req.GetRemoveProjects(), project) })
 	t.Projects = append(t.Projects, req.GetAddProjects()...)
+	t.DefaultFor = slices.DeleteFunc(t.DefaultFor, func(project string) bool { return slices.Contains(req.GetRemoveDefaultFor(), project) })
+	t.DefaultFor = append(t.DefaultFor, req.GetAddDefaultFor()...)
 	t.Specs = withChangedKeys(t.Specs, req.GetSetSpecs(), req.GetRemoveSpecs())
 	t.Annotations = withChangedKeys(t.Annotations, req.GetSetAnnotations(), req.GetRemoveAnnotations())
 }

@@ -73,9 +73,13 @@ func (s *objectPlanner) planDeclaredSchedule(at Position, want, have scheduleSpe
 	s.planSchedule(at, "backups", want, have, request)
 }
 
-// isOnlyScheduleOfBuiltInType reports whether the declaration gives a built-in type a backup
-// schedule, rather than defining another type with that name.
-func (t *shareType) isOnlyScheduleOfBuiltInType() bool {
-	_, hasBackups := t.keys["backups"]
-	return hasBackups && len(t.keys) == 2 && cairn.BuiltInType(t.name) != nil
+// refersToBuiltInType reports whether the declaration gives a built-in type a backup schedule or
+// makes it a default, rather than defining another type with that name.
+func (t *shareType) refersToBuiltInType() bool {
+	for key := range t.keys {
+		if key != "name" && key != "backups" && key != "default_for" {
+			return false
+		}
+	}
+	return len(t.keys) > 1 && cairn.BuiltInType(t.name) != nil
 }

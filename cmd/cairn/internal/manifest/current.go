@@ -54,7 +54,7 @@ func FromListing(l Listing) *Manifest {
 	for _, t := range l.Types {
 		m.types = append(m.types, &shareType{
 			name: t.GetName(), format: t.GetFormat(), description: new(t.GetDescription()), specs: normalizeExtraSpecs(t.GetSpecs()),
-			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}], private: new(t.GetPrivate()), projects: t.GetProjects(), live: t,
+			snapshots: snapshots[[2]string{"", "type/" + t.GetName()}], private: new(t.GetPrivate()), projects: t.GetProjects(), defaultFor: t.GetDefaultFor(), live: t,
 			backups: backupScheduleFromPB(t.GetBackupSchedule()),
 		})
 	}

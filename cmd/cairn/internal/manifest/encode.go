@@ -58,6 +58,9 @@ func (t *shareType) toYAML() *yaml.Node {
 	if len(t.projects) > 0 {
 		m.add("projects", sequenceNode(t.projects, stringNode))
 	}
+	if len(t.defaultFor) > 0 {
+		m.add("default_for", sequenceNode(t.defaultFor, stringNode))
+	}
 	return m.Node
 }
 

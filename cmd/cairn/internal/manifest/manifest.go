@@ -71,6 +71,7 @@ type shareType struct {
 	backups      scheduleSpec
 	private      *bool
 	projects     []string      // sorted; nil if not declared
+	defaultFor   []string      // sorted; nil if not declared
 	live         *pb.ShareType // nil for a declaration
 }
 

@@ -239,7 +239,7 @@ func TestInvalidManifestsAreRejected(t *testing.T) {
 		"tab":             {files: one("shares:\n- name: a\n  size: 1G\n\ttype: x\n"), want: "f.yaml:4: is not valid YAML"},
 		"two files":       {files: []File{{"a", []byte("shares: [{name: x}]")}, {"b", []byte("\nshares: [{name: x}]")}}, want: "b:2: share/x: is already declared at a:1"},
 		"two types":       {files: one("types:\n- {name: t}\n- {name: t}\n- {name: t, format: block}"), want: "f.yaml:4: type/t: is already declared at f.yaml:2"},
-		"other project":   {Scope{"web", true}, one("shares: []\nproject: shop"), "f.yaml:2: project shop: differs from --project web"},
+		"other project":   {Scope{Default: "web", IsExclusive: true}, one("shares: []\nproject: shop"), "f.yaml:2: project shop: differs from --project web"},
 		"no project":      {Scope{Default: AllProjects}, one("shares: []"), "f.yaml:1: document: project is missing"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -23,6 +23,8 @@ type Scope struct {
 	Default string
 	// IsExclusive rejects documents for any project other than Default.
 	IsExclusive bool
+	// WhyNoDefault, if set, rejects documents without a project key with this explanation.
+	WhyNoDefault string
 }
 
 // parser builds a manifest from YAML documents.
@@ -110,6 +112,8 @@ func (p *parser) parseDocument(root *yaml.Node) {
 func (p *parser) mergeProject(doc source, part *project) {
 	name := cmp.Or(part.name, p.scope.Default)
 	switch {
+	case part.name == "" && p.scope.WhyNoDefault != "":
+		p.failf(doc.Position, "document: project is missing; %s", p.scope.WhyNoDefault)
 	case name == AllProjects:
 		p.failf(doc.Position, "document: project is missing; with --project '*' each document has to name one")
 	case p.scope.IsExclusive && name != p.scope.Default:
@@ -167,6 +171,7 @@ func (p *parser) parseShareType(n *yaml.Node) {
 			})
 			slices.Sort(t.projects)
 		},
+		"default_for": p.defaultForDecoder(&t.defaultFor),
 	}, "name")
 	// Allow identical duplicates of a share type, because the export of each project repeats all
 	// types.

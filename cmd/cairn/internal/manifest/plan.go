@@ -104,6 +104,8 @@ type planner struct {
 	Plan
 	Options
 	types map[string]*shareType // share types as they will be after the plan
+	// defaultTypes holds the names of the default types as they will be after the plan.
+	defaultTypes map[defaultScope]string
 	// pendingTypes holds the names of the types that this plan creates.
 	pendingTypes      map[string]bool
 	hasPendingRanges  bool // the plan creates a segment range
@@ -118,6 +120,7 @@ func Compare(want, have *Manifest, o Options) (*Plan, error) {
 	p := &planner{Options: o, pendingTypes: map[string]bool{}, typesAt: want.typesAt}
 	p.planCluster(want, have)
 	p.planTypes(want, have)
+	p.planDefaultTypes(want, have)
 	p.planSegmentRanges(want, have)
 	current := indexBy(have.projects, func(one *project) string { return one.name })
 	for _, one := range want.projects {
@@ -180,7 +183,7 @@ func (p *planner) planTypes(want, have *Manifest) {
 		if live.yieldsTo(t) {
 			live = nil // The server renames it when the declared type is created.
 		}
-		if live != nil || !t.isOnlyScheduleOfBuiltInType() {
+		if live != nil || !t.refersToBuiltInType() {
 			p.planType(t, live)
 		}
 	}
@@ -269,11 +272,12 @@ func (p *planner) planType(want, have *shareType) {
 	s.planSnapshotSchedule(want.keyPosition("snapshots"), want.snapshots, next.snapshots)
 }
 
+func without(projects, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(projects), func(project string) bool { return slices.Contains(others, project) })
+}
+
 // planTypeAccess changes which projects can use an existing type.
 func (s *objectPlanner) planTypeAccess(at Position, want, have *shareType) {
-	without := func(projects, others []string) []string {
-		return slices.DeleteFunc(slices.Clone(projects), func(project string) bool { return slices.Contains(others, project) })
-	}
 	added, removed := without(want.projects, have.projects), without(have.projects, want.projects)
 	if *want.private == *have.private && len(added)+len(removed) == 0 {
 		return

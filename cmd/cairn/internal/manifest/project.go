@@ -131,12 +131,9 @@ func isShareBusy(live *pb.Share, typeName string) bool {
 // planShareCreation plans the creation of a share and returns the share as it will be created.
 func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share {
 	have := &share{
-		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, cairn.DefaultType), protocol: want.protocol, size: want.size, network: want.network,
+		kind: want.kind, name: want.name, typeName: cmp.Or(want.typeName, p.defaultTypeName(p.want.name, want.kind)), protocol: want.protocol, size: want.size, network: want.network,
 		replicas: max(1, want.replicas), labels: labels{cmp.Or(want.description, new("")), want.metadata},
 		address: cmp.Or(want.address, new("")), protected: new(false), bootable: new(false),
-	}
-	if want.kind == cairn.KindVolume {
-		have.typeName = cmp.Or(want.typeName, cairn.VolumeType)
 	}
 	if want.size == 0 {
 		p.recordError(want.invalidf("%s: does not exist, and size is missing; add one, such as size: 10GiB", s.ref))
@@ -151,7 +148,7 @@ func (p *projectPlanner) planShareCreation(s *objectPlanner, want *share) *share
 }
 
 // findType returns a declared or existing type, or nil.
-func (p *projectPlanner) findType(name string) *shareType {
+func (p *planner) findType(name string) *shareType {
 	builtIn := cairn.BuiltInType(name)
 	if t := p.types[name]; t != nil || builtIn == nil {
 		return t

@@ -3,6 +3,7 @@ package manila
 import (
 	"cmp"
 	"errors"
+	"slices"
 	"strings"
 
 	"github.com/cairn-storage/cairn"
@@ -148,11 +149,14 @@ func (c *shareCreation) findType(r *rest.Request, request *pb.CreateShareRequest
 // saves a round trip to a majority. The creation checks again that the type exists and that the
 // project may use it.
 func findTypeLocally(r *rest.Request, name string) (*pb.ShareType, error) {
-	request := &pb.GetTypeRequest{Name: name, Format: string(cairn.FormatFiles), Read: &pb.Read{Stale: true}}
+	read := &pb.Read{Stale: true}
 	if name == "" {
-		request.Name, request.Format = cairn.DefaultType, ""
-	}
-	if response, err := r.Types.GetType(r.Context(), request); err == nil && (name != "" || resource.IsBuiltInType(response.GetType())) {
+		response, err := r.Types.ListTypes(r.Context(), &pb.ListTypesRequest{Read: read})
+		types := slices.DeleteFunc(response.GetTypes(), func(t *pb.ShareType) bool { return t.GetFormat() != string(cairn.FormatFiles) })
+		if t := resource.SelectDefaultType(r, types); err == nil && t != nil {
+			return t, nil
+		}
+	} else if response, err := r.Types.GetType(r.Context(), &pb.GetTypeRequest{Name: name, Format: string(cairn.FormatFiles), Read: read}); err == nil {
 		return response.GetType(), nil
 	}
 	return resource.FindTypeForCreation(r, cairn.FormatFiles, name)

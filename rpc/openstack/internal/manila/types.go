@@ -39,10 +39,10 @@ type typeView struct {
 	Default       bool              `json:"is_default" since:"46"`
 }
 
-func newTypeView(r *rest.Request, t *pb.ShareType) typeView {
+func newTypeView(r *rest.Request, t *pb.ShareType, all []*pb.ShareType) typeView {
 	specs := resource.ExtraSpecs(t)
 	v := typeView{
-		ID: t.GetId(), Name: resource.TypeName(t), Description: rest.Nullable(t.GetDescription()), Default: resource.IsBuiltInType(t),
+		ID: t.GetId(), Name: resource.TypeName(t), Description: rest.Nullable(t.GetDescription()), Default: resource.SelectDefaultType(r, all).GetId() == t.GetId(),
 		OldPublic: !t.GetPrivate(), Public: !t.GetPrivate(),
 		ExtraSpecs: map[string]any{}, RequiredSpecs: map[string]string{resource.ShareServersSpec: specs[resource.ShareServersSpec]},
 	}
@@ -114,7 +114,11 @@ func typeResponse(r *rest.Request, t *pb.ShareType, err error) (rest.Response, e
 	if err != nil {
 		return rest.Response{}, err
 	}
-	v := newTypeView(r, t)
+	all, err := resource.ListTypes(r, cairn.FormatFiles)
+	if err != nil {
+		return rest.Response{}, err
+	}
+	v := newTypeView(r, t, all)
 	return rest.Response{Status: http.StatusOK, Body: rest.Object{"share_type": v, "volume_type": v}}, nil
 }
 
@@ -130,9 +134,13 @@ func listTypes(r *rest.Request) (rest.Response, error) {
 	if err != nil {
 		return rest.Response{}, err
 	}
+	all, err := resource.ListTypes(r, cairn.FormatFiles)
+	if err != nil {
+		return rest.Response{}, err
+	}
 	var views []typeView
 	for _, t := range types {
-		if v := newTypeView(r, t); typeHasSpecs(t, v, wanted) {
+		if v := newTypeView(r, t, all); typeHasSpecs(t, v, wanted) {
 			views = append(views, v)
 		}
 	}

@@ -90,7 +90,25 @@ func defaultType(r *rest.Request, format cairn.Format) (*pb.ShareType, error) {
 			return nil, err
 		}
 	}
+	types, err := ListTypes(r, format)
+	if t := SelectDefaultType(r, types); t != nil || err != nil {
+		return t, err
+	}
 	return builtInType(r, format)
+}
+
+// SelectDefaultType returns the one of a format's types that the caller's project gets by default, or
+// nil. It ignores ProjectDefaults, which takes precedence.
+func SelectDefaultType(r *rest.Request, types []*pb.ShareType) *pb.ShareType {
+	for _, project := range []string{r.Caller.Project, string(cairn.EveryProject)} {
+		if i := slices.IndexFunc(types, func(t *pb.ShareType) bool { return slices.Contains(t.GetDefaultFor(), project) }); i >= 0 {
+			return types[i]
+		}
+	}
+	if i := slices.IndexFunc(types, IsBuiltInType); i >= 0 {
+		return types[i]
+	}
+	return nil
 }
 
 func builtInName(format cairn.Format) string {
@@ -100,8 +118,8 @@ func builtInName(format cairn.Format) string {
 	return cairn.DefaultType
 }
 
-// IsBuiltInType reports whether requests that name no type get t, unless their project has a
-// default.
+// IsBuiltInType reports whether requests that name no type get t, unless their project or the
+// cluster has another default.
 func IsBuiltInType(t *pb.ShareType) bool {
 	return t.GetName() == builtInName(cairn.Format(t.GetFormat()))
 }

@@ -54,8 +54,11 @@ type ShareType struct {
 	Version uint64 `protobuf:"varint,11,opt,name=version,proto3" json:"version,omitempty"`
 	// The backup schedule of the type's shares, unless they or their project have one.
 	BackupSchedule *BackupSchedule `protobuf:"bytes,12,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The projects whose new shares of this format get the type if the request names none. "*" stands
+	// for all projects that have no default of their own. Callers get only the projects that they see.
+	DefaultFor    []string `protobuf:"bytes,13,rep,name=default_for,json=defaultFor,proto3" json:"default_for,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *ShareType) Reset() {
@@ -168,6 +171,13 @@ func (x *ShareType) GetVersion() uint64 {
 func (x *ShareType) GetBackupSchedule() *BackupSchedule {
 	if x != nil {
 		return x.BackupSchedule
+	}
+	return nil
+}
+
+func (x *ShareType) GetDefaultFor() []string {
+	if x != nil {
+		return x.DefaultFor
 	}
 	return nil
 }
@@ -345,6 +355,9 @@ type ListTypesResponse struct {
 	Types []*ShareType `protobuf:"bytes,1,rep,name=types,proto3" json:"types,omitempty"`
 	// The protocols that at least one pool serves, for any type.
 	ServedProtocols []string `protobuf:"bytes,2,rep,name=served_protocols,json=servedProtocols,proto3" json:"served_protocols,omitempty"`
+	// By protocol, the public built-in type with the most protection for which the cluster has enough
+	// nodes. A protocol is absent if no such type has several replicas. Free space is not considered.
+	ProtectingTypes map[string]string `protobuf:"bytes,3,rep,name=protecting_types,json=protectingTypes,proto3" json:"protecting_types,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -389,6 +402,13 @@ func (x *ListTypesResponse) GetTypes() []*ShareType {
 func (x *ListTypesResponse) GetServedProtocols() []string {
 	if x != nil {
 		return x.ServedProtocols
+	}
+	return nil
+}
+
+func (x *ListTypesResponse) GetProtectingTypes() map[string]string {
+	if x != nil {
+		return x.ProtectingTypes
 	}
 	return nil
 }
@@ -546,8 +566,12 @@ type UpdateTypeRequest struct {
 	RequireUnused bool `protobuf:"varint,14,opt,name=require_unused,json=requireUnused,proto3" json:"require_unused,omitempty"`
 	// New backup schedule, if set. An empty one removes it.
 	BackupSchedule *BackupSchedule `protobuf:"bytes,15,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Projects, or "*", whose default the type becomes, in place of another type of its format.
+	AddDefaultFor []string `protobuf:"bytes,16,rep,name=add_default_for,json=addDefaultFor,proto3" json:"add_default_for,omitempty"`
+	// Projects, or "*", whose default the type ceases to be.
+	RemoveDefaultFor []string `protobuf:"bytes,17,rep,name=remove_default_for,json=removeDefaultFor,proto3" json:"remove_default_for,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *UpdateTypeRequest) Reset() {
@@ -681,6 +705,20 @@ func (x *UpdateTypeRequest) GetRequireUnused() bool {
 func (x *UpdateTypeRequest) GetBackupSchedule() *BackupSchedule {
 	if x != nil {
 		return x.BackupSchedule
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetAddDefaultFor() []string {
+	if x != nil {
+		return x.AddDefaultFor
+	}
+	return nil
+}
+
+func (x *UpdateTypeRequest) GetRemoveDefaultFor() []string {
+	if x != nil {
+		return x.RemoveDefaultFor
 	}
 	return nil
 }
@@ -3594,7 +3632,7 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xcc\x04\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xed\x04\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
@@ -3609,7 +3647,9 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\vannotations\x18\n" +
 	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x12\x18\n" +
 	"\aversion\x18\v \x01(\x04R\aversion\x12A\n" +
-	"\x0fbackup_schedule\x18\f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x1a8\n" +
+	"\x0fbackup_schedule\x18\f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12\x1f\n" +
+	"\vdefault_for\x18\r \x03(\tR\n" +
+	"defaultFor\x1a8\n" +
 	"\n" +
 	"SpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -3626,17 +3666,21 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x05notes\x18\x02 \x03(\tR\x05notes\"`\n" +
 	"\x10ListTypesRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12(\n" +
-	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\"i\n" +
+	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\"\x8a\x02\n" +
 	"\x11ListTypesResponse\x12)\n" +
 	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\x12)\n" +
-	"\x10served_protocols\x18\x02 \x03(\tR\x0fservedProtocols\"\x8a\x01\n" +
+	"\x10served_protocols\x18\x02 \x03(\tR\x0fservedProtocols\x12[\n" +
+	"\x10protecting_types\x18\x03 \x03(\v20.cairn.v1.ListTypesResponse.ProtectingTypesEntryR\x0fprotectingTypes\x1aB\n" +
+	"\x14ProtectingTypesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x8a\x01\n" +
 	"\x0eGetTypeRequest\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\"\n" +
 	"\x04read\x18\x02 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12\x16\n" +
 	"\x06format\x18\x03 \x01(\tR\x06format\x12(\n" +
 	"\x10include_built_in\x18\x04 \x01(\bR\x0eincludeBuiltIn\":\n" +
 	"\x0fGetTypeResponse\x12'\n" +
-	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\xd8\x06\n" +
+	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"\xae\a\n" +
 	"\x11UpdateTypeRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\tR\x04type\x12\x17\n" +
@@ -3653,7 +3697,9 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x12remove_annotations\x18\f \x03(\tR\x11removeAnnotations\x12\x18\n" +
 	"\aversion\x18\r \x01(\x04R\aversion\x12%\n" +
 	"\x0erequire_unused\x18\x0e \x01(\bR\rrequireUnused\x12A\n" +
-	"\x0fbackup_schedule\x18\x0f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x1a;\n" +
+	"\x0fbackup_schedule\x18\x0f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12&\n" +
+	"\x0fadd_default_for\x18\x10 \x03(\tR\raddDefaultFor\x12,\n" +
+	"\x12remove_default_for\x18\x11 \x03(\tR\x10removeDefaultFor\x1a;\n" +
 	"\rSetSpecsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1aA\n" +
@@ -3923,7 +3969,7 @@ func file_cairn_v1_admin_proto_rawDescGZIP() []byte {
 	return file_cairn_v1_admin_proto_rawDescData
 }
 
-var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 56)
+var file_cairn_v1_admin_proto_msgTypes = make([]protoimpl.MessageInfo, 57)
 var file_cairn_v1_admin_proto_goTypes = []any{
 	(*ShareType)(nil),            // 0: cairn.v1.ShareType
 	(*CreateTypeRequest)(nil),    // 1: cairn.v1.CreateTypeRequest
@@ -3979,114 +4025,116 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*FollowEventsResponse)(nil), // 51: cairn.v1.FollowEventsResponse
 	nil,                          // 52: cairn.v1.ShareType.SpecsEntry
 	nil,                          // 53: cairn.v1.ShareType.AnnotationsEntry
-	nil,                          // 54: cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	nil,                          // 55: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	(*BackupSchedule)(nil),       // 56: cairn.v1.BackupSchedule
-	(*Mutation)(nil),             // 57: cairn.v1.Mutation
-	(*Read)(nil),                 // 58: cairn.v1.Read
-	(*Task)(nil),                 // 59: cairn.v1.Task
+	nil,                          // 54: cairn.v1.ListTypesResponse.ProtectingTypesEntry
+	nil,                          // 55: cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	nil,                          // 56: cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	(*BackupSchedule)(nil),       // 57: cairn.v1.BackupSchedule
+	(*Mutation)(nil),             // 58: cairn.v1.Mutation
+	(*Read)(nil),                 // 59: cairn.v1.Read
+	(*Task)(nil),                 // 60: cairn.v1.Task
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
 	52, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
 	53, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	56, // 2: cairn.v1.ShareType.backup_schedule:type_name -> cairn.v1.BackupSchedule
-	57, // 3: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	57, // 2: cairn.v1.ShareType.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	58, // 3: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
 	0,  // 4: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
 	0,  // 5: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	58, // 6: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	59, // 6: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
 	0,  // 7: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	58, // 8: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
-	0,  // 9: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	57, // 10: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	54, // 11: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	55, // 12: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	56, // 13: cairn.v1.UpdateTypeRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
-	0,  // 14: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
-	57, // 15: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 16: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	21, // 17: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	20, // 18: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	21, // 19: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	19, // 20: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	19, // 21: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	14, // 22: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
-	58, // 23: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
-	14, // 24: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
-	57, // 25: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 26: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
-	14, // 27: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
-	58, // 28: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	13, // 29: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	57, // 30: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 31: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	58, // 32: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	13, // 33: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	58, // 34: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	59, // 35: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	58, // 36: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	59, // 37: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	59, // 38: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	57, // 39: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	59, // 40: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	57, // 41: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 42: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	36, // 43: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	58, // 44: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	36, // 45: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	57, // 46: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	57, // 47: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	58, // 48: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	47, // 49: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	47, // 50: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 51: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 52: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 53: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 54: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
-	9,  // 55: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	22, // 56: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	24, // 57: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	26, // 58: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	15, // 59: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
-	17, // 60: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
-	11, // 61: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
-	28, // 62: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	30, // 63: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	32, // 64: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	34, // 65: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	37, // 66: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	39, // 67: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	41, // 68: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	45, // 69: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	43, // 70: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	48, // 71: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	50, // 72: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 73: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 74: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 75: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 76: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
-	10, // 77: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	23, // 78: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	25, // 79: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	27, // 80: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	16, // 81: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
-	18, // 82: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
-	12, // 83: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
-	29, // 84: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	31, // 85: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	33, // 86: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	35, // 87: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	38, // 88: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	40, // 89: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	42, // 90: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	46, // 91: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	44, // 92: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	49, // 93: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	51, // 94: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	73, // [73:95] is the sub-list for method output_type
-	51, // [51:73] is the sub-list for method input_type
-	51, // [51:51] is the sub-list for extension type_name
-	51, // [51:51] is the sub-list for extension extendee
-	0,  // [0:51] is the sub-list for field type_name
+	54, // 8: cairn.v1.ListTypesResponse.protecting_types:type_name -> cairn.v1.ListTypesResponse.ProtectingTypesEntry
+	59, // 9: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	0,  // 10: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
+	58, // 11: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	55, // 12: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	56, // 13: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	57, // 14: cairn.v1.UpdateTypeRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	0,  // 15: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
+	58, // 16: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 17: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	21, // 18: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	20, // 19: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	21, // 20: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	19, // 21: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	19, // 22: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	14, // 23: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
+	59, // 24: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
+	14, // 25: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
+	58, // 26: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 27: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
+	14, // 28: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
+	59, // 29: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	13, // 30: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	58, // 31: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 32: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	59, // 33: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	13, // 34: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	59, // 35: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	60, // 36: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	59, // 37: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	60, // 38: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	60, // 39: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	58, // 40: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	60, // 41: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	58, // 42: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 43: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	36, // 44: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	59, // 45: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	36, // 46: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	58, // 47: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	58, // 48: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	59, // 49: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	47, // 50: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	47, // 51: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 52: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 53: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 54: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 55: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
+	9,  // 56: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	22, // 57: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	24, // 58: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	26, // 59: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	15, // 60: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
+	17, // 61: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
+	11, // 62: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
+	28, // 63: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	30, // 64: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	32, // 65: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	34, // 66: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	37, // 67: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	39, // 68: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	41, // 69: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	45, // 70: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	43, // 71: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	48, // 72: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	50, // 73: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 74: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 75: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 76: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 77: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 78: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	23, // 79: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	25, // 80: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	27, // 81: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	16, // 82: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
+	18, // 83: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
+	12, // 84: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
+	29, // 85: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	31, // 86: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	33, // 87: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	35, // 88: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	38, // 89: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	40, // 90: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	42, // 91: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	46, // 92: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	44, // 93: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	49, // 94: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	51, // 95: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	74, // [74:96] is the sub-list for method output_type
+	52, // [52:74] is the sub-list for method input_type
+	52, // [52:52] is the sub-list for extension type_name
+	52, // [52:52] is the sub-list for extension extendee
+	0,  // [0:52] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -4105,7 +4153,7 @@ func file_cairn_v1_admin_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_cairn_v1_admin_proto_rawDesc), len(file_cairn_v1_admin_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   56,
+			NumMessages:   57,
 			NumExtensions: 0,
 			NumServices:   5,
 		},
