@@ -1,6 +1,11 @@
 package cairn
 
-import "errors"
+import (
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+)
 
 // Sentinel errors. Every error that reaches a user wraps exactly one sentinel. Package rpc/errs
 // converts sentinels to and from gRPC codes. The state machine stores some error texts in rows, so
@@ -61,4 +66,60 @@ func Sentinels() []error {
 		ErrDataLoss, ErrStale, ErrNotSupported, ErrDenied, ErrUnauthenticated, ErrUnavailable, ErrUnknownOutcome,
 		ErrTimeout, ErrUpgrade, ErrCorrupt,
 	}
+}
+
+// TrimSentinels prepares the text of an error for a person. It removes the text of each sentinel that
+// follows a complete explanation, and retains one that is itself the cause, as in "type a: not found".
+func TrimSentinels(message string) string {
+	var out strings.Builder
+	from := 0
+	for _, at := range sentinelPattern.FindAllStringIndex(message, -1) {
+		rest := message[at[1]:]
+		if rest != "" && rest[0] != ';' && rest[0] != ')' && !strings.HasPrefix(rest, ": ") {
+			continue // The words start a longer phrase.
+		}
+		out.WriteString(message[from:at[0]])
+		if !isStraySentinel(out.String(), message[at[0]+len(": "):at[1]]) {
+			out.WriteString(message[at[0]:at[1]])
+		}
+		from = at[1]
+	}
+	return out.String() + message[from:]
+}
+
+var (
+	sentinelPattern = func() *regexp.Regexp {
+		var texts []string
+		for _, err := range Sentinels() {
+			texts = append(texts, err.Error())
+		}
+		return regexp.MustCompile(": (" + strings.Join(texts, "|") + ")")
+	}()
+	quotedPattern = regexp.MustCompile(`"(\\.|[^"\\])*"`)
+	// verbPattern omits "cannot", because the sentinel in "cannot open a: not found" is the reason.
+	verbPattern = regexp.MustCompile(`^exists$|(^| )(is|are|was|were|has|have|does|did|must|needs?|want|would|exists|belongs|overlaps|depends|waits|keeps) `)
+)
+
+// isStraySentinel reports whether a sentinel's text adds nothing to the message before it.
+func isStraySentinel(before, sentinel string) bool {
+	parts := strings.Split(quotedPattern.ReplaceAllString(before, "name"), ": ")
+	last := parts[len(parts)-1]
+	isOneOf := func(all ...error) bool {
+		return slices.ContainsFunc(all, func(err error) bool { return err.Error() == sentinel })
+	}
+	// Advice may end in a command, as in "; see: cairn status".
+	followsAdvice := strings.Contains(last, "; ") || len(parts) > 1 && strings.Contains(parts[len(parts)-2], "; ") && strings.HasPrefix(last, "cairn ")
+	switch {
+	case isOneOf(ErrUnknownOutcome): // Only these words say that the request may have succeeded.
+		return false
+	case followsAdvice, last == sentinel, isOneOf(ErrInvalid):
+		return true
+	case isOneOf(ErrDenied, ErrTimeout, ErrNoSpace, ErrQuota, ErrCorrupt, ErrUpgrade): // They name a cause.
+		return false
+	case verbPattern.MatchString(last):
+		return true
+	case isOneOf(ErrPrecondition, ErrUnavailable, ErrStale, ErrUnauthenticated):
+		return len(parts) > 1 || len(strings.Fields(last)) > 3
+	}
+	return !isOneOf(ErrNotFound, ErrExists) && len(parts) > 1 && len(strings.Fields(last)) > 3 && !strings.HasPrefix(last, "cannot ")
 }

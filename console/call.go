@@ -176,7 +176,7 @@ func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
 		text := status.Convert(err)
 		writeJSON(w, http.StatusOK, struct {
 			Error errorBody `json:"error"`
-		}{errorBody{text.Code().String(), text.Message()}})
+		}{errorBody{text.Code().String(), cairn.TrimSentinels(text.Message())}})
 		return
 	}
 	text, err := protojson.Marshal(result)

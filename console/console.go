@@ -151,7 +151,7 @@ type errorBody struct {
 func writeError(w http.ResponseWriter, status int, err error) {
 	writeJSON(w, status, struct {
 		Error errorBody `json:"error"`
-	}{errorBody{http.StatusText(status), err.Error()}})
+	}{errorBody{http.StatusText(status), cairn.TrimSentinels(err.Error())}})
 }
 
 func httpStatusForError(err error) int {

@@ -181,7 +181,7 @@ func (w *watch) sendErrorToBrowser(ctx context.Context, err error, send func(upd
 		return err
 	}
 	w.isComplete = false
-	return w.sendIfChanged(update{Error: &errorBody{text.Code().String(), text.Message()}}, send)
+	return w.sendIfChanged(update{Error: &errorBody{text.Code().String(), cairn.TrimSentinels(text.Message())}}, send)
 }
 
 // refreshList sends the new and changed rows page by page, and finally the IDs of removed rows.

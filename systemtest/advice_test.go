@@ -116,6 +116,7 @@ func (p productText) reachesMembers(command string) bool {
 func TestRecommendedCommandsCanBeRun(t *testing.T) {
 	t.Parallel()
 	helps, roles := collectCommandHelp(t), map[string]minRole{}
+	helps["help"] = "" // No list of commands names it.
 	for _, c := range commandCases() {
 		if old, ok := roles[c.commandName(helps)]; !ok || c.role < old {
 			roles[c.commandName(helps)] = c.role

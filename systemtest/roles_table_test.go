@@ -35,7 +35,7 @@ type commandCase struct {
 // and the CSI plugins, which run until they are stopped.
 func localCommands() []string {
 	return []string{
-		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster rebuild", "cluster recover", "cluster undo-init", "cluster restore", "completion", "dev", "doctor", "help", "node join", "node unlock", "pool decrypt", "pool replay", "server", "version",
+		"chaos run", "cluster admin", "cluster backup", "cluster init", "cluster rebuild", "cluster recover", "cluster undo-init", "cluster restore", "completion", "dev", "doctor", "help", "node join", "node unlock", "pool decrypt", "pool replay", "project use", "server", "version",
 		"csi controller", "csi node", "csi server",
 	}
 }

@@ -27,7 +27,11 @@ func runCLIAs(ctx context.Context, config string, args ...string) cliResult {
 
 // collectCommandHelp returns the help of every command below path that has no subcommands.
 func collectCommandHelp(t *testing.T, path ...string) map[string]string {
-	help := runCLIAs(t.Context(), "", append([]string{"help"}, path...)...).stdout
+	topic := path
+	if len(path) == 0 {
+		topic = []string{"commands"}
+	}
+	help := runCLIAs(t.Context(), "", append([]string{"help"}, topic...)...).stdout
 	_, list, isGroup := strings.Cut(help, "\nCommands:\n")
 	if !isGroup {
 		return map[string]string{strings.Join(path, " "): help}

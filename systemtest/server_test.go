@@ -117,7 +117,7 @@ func testBusyPortPreventsStart(t *testing.T, c *cluster, s *local.Server) {
 	for what, address := range map[string]string{"API": s.Address(), "WebDAV": s.HTTPAddress()} {
 		t.Run(what, func(t *testing.T) {
 			occupyPort(t, address)
-			c.runLocalCommand("", "server", "--config", s.File).expectFailure(t, exitConflict, address, "in use")
+			c.runLocalCommand("", "server", "--config", s.File).expectFailure(t, exitConflict, address, "listens")
 		})
 	}
 }

@@ -156,7 +156,7 @@ func conditionsPB(conditions []cairn.Condition) (out []*pb.Condition) {
 	for _, c := range conditions {
 		out = append(out, &pb.Condition{
 			Resource: c.Resource.String(), Id: c.Resource.ID, Project: string(c.Project), Health: string(c.Health), Reason: string(c.Reason),
-			Message: c.Message, Since: formatTimestamp(c.Since), LastSuccess: formatTimestamp(c.LastSuccess), NextStep: remediationAdvice(c),
+			Message: cairn.TrimSentinels(c.Message), Since: formatTimestamp(c.Since), LastSuccess: formatTimestamp(c.LastSuccess), NextStep: remediationAdvice(c),
 		})
 	}
 	return out

@@ -41,7 +41,7 @@ func (c *caller) findGroup(v *fsm.View, text, project string) (*cairn.Group, err
 	if g := v.GroupByName(in, text); g != nil {
 		return g, nil
 	}
-	return nil, fmt.Errorf("group %s: project %s has none with that name: %w", quoteTruncated(text), in, cairn.ErrNotFound)
+	return nil, cairn.CauseNoSuchObject.Wrap(fmt.Errorf("group %s: project %s has none with that name: %w", quoteTruncated(text), in, cairn.ErrNotFound), cairn.KindGroup, text)
 }
 
 // findMemberShares finds the shares with the given names or IDs.

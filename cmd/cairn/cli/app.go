@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/term"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/process"
 	"github.com/cairn-storage/cairn/drivers/disk"
 	"github.com/cairn-storage/cairn/rpc/client"
@@ -88,5 +89,5 @@ func (a *App) Run(ctx context.Context, args []string) int {
 
 // notef prints a one-line message for the user on stderr. Results go to stdout instead.
 func (a *App) notef(format string, args ...any) {
-	fmt.Fprintln(a.Stderr, sanitizeLine(fmt.Sprintf(format, args...)))
+	fmt.Fprintln(a.Stderr, sanitizeLine(cairn.TrimSentinels(fmt.Sprintf(format, args...))))
 }

@@ -37,7 +37,7 @@ Nothing is deleted without --prune, which asks first; without a terminal, pass -
 the file contains for a project (shares, volumes, groups), and to the rules, schedules, metadata and members of declared
 resources. It deletes types only with --project '*', and never pools, protocols or repositories.`,
 		example: `
-echo 'shares: [{name: docs, size: 10G}]' | cairn apply -f -
+echo 'shares: [{name: docs, size: 10G, type: mirrored-share}]' | cairn apply -f -
 cairn apply -f web.yaml --prune`,
 		run: func(ctx context.Context, r *runner, _ []string) error { return r.applyManifestFiles(ctx, f) },
 	})
@@ -68,6 +68,7 @@ with 2 instead of 1.`,
 			if err != nil {
 				return err
 			}
+			r.warnAboutNewProjects(ctx, want)
 			if err := r.printChanges(plan.Changes...); err != nil {
 				return err
 			}
@@ -105,7 +106,20 @@ func (r *runner) readManifest(ctx context.Context, f manifestFlags) (*manifest.M
 	if err != nil {
 		return nil, err
 	}
-	return manifest.Parse(manifest.Scope{Default: project, IsExclusive: r.flags.project != "" && project != manifest.AllProjects}, files...)
+	scope := manifest.Scope{Default: project, IsExclusive: r.flags.project != "" && project != manifest.AllProjects}
+	if r.currentProject != "" && r.isUnattended() {
+		scope.WhyNoDefault = "with --yes or without a terminal, the current project " + project + " does not apply to a file, so add the key or pass --project"
+	}
+	return manifest.Parse(scope, files...)
+}
+
+// warnAboutNewProjects precedes the changes, so that it also appears in a dry run and before a prompt.
+func (r *runner) warnAboutNewProjects(ctx context.Context, want *manifest.Manifest) {
+	for _, project := range want.Projects() {
+		if warning := r.describeNewProject(ctx, project); warning != "" {
+			r.notef("%s", warning)
+		}
+	}
 }
 
 // readManifestFile reads a manifest from path, or from stdin for "-". If ctx is cancelled, it
@@ -191,6 +205,7 @@ func (r *runner) applyManifestFiles(ctx context.Context, f manifestFlags) error 
 		}
 	}
 	r.reportUndeclaredResources(plan)
+	r.warnAboutNewProjects(ctx, want)
 	switch {
 	case len(plan.Changes) == 0:
 		r.notef("no changes")

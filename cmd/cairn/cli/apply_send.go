@@ -25,6 +25,8 @@ type sentChange struct {
 func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Change) error {
 	waitsAtEnd := r.flags.change.wait
 	var sent []sentChange
+	var created []*pb.Share
+	defer func() { r.noteSingleCopies(ctx, created...) }()
 	for i, c := range changes {
 		response, err := r.sendManifestChange(ctx, c, false)
 		if err == nil {
@@ -32,6 +34,9 @@ func (r *runner) applyManifestChanges(ctx context.Context, changes []manifest.Ch
 		}
 		if err != nil {
 			return r.reportPartialApply(i, changes, addManifestLineToError(c, err))
+		}
+		if resp, ok := response.(*pb.CreateShareResponse); ok {
+			created = append(created, resp.GetShare())
 		}
 		// Do not wait for a new replica: copying may take hours, and no later change depends on it.
 		if _, isCopy := response.(*pb.AddReplicaResponse); !isCopy {

@@ -2,13 +2,16 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/internal/namelist"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -58,15 +61,18 @@ func (a *App) newBackupCreateCmd() *cobra.Command {
 		long: `Back up the current data of a share or volume while clients use it. REPO is a name from cairn repository list.
 Only new data is stored there. The command returns when the backup is complete. If it is interrupted, the backup
 continues; cairn task cancel stops it.`,
-		example:  "cairn backup create docs --to offsite",
+		example:  "cairn backup create docs\ncairn backup create docs --to offsite",
 		features: withOutput | withProject | withDryRun | noDeadline | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
-			if in.Repository == "" {
-				return usagef("backup create: --to is missing; name a repository, such as --to offsite")
-			}
 			ctx, cancel := withCopyTimeout(ctx)
 			defer cancel()
 			in.Share, in.NoWait, in.Mutation = trimKindPrefix(cairn.KindShare, args[0]), !wait, r.newMutationOptions()
+			if in.Repository == "" {
+				var err error
+				if in.Repository, err = r.chooseRepository(ctx, in.GetShare()); err != nil {
+					return err
+				}
+			}
 			resp, err := r.CreateBackup(ctx, in)
 			if err != nil {
 				return err
@@ -86,9 +92,31 @@ continues; cairn task cancel stops it.`,
 			return fmt.Errorf("backup %s: is incomplete; repair or move the files in the warning, and back up again", backupName(backup))
 		},
 	})
-	cmd.Flags().StringVar(&in.Repository, "to", "", "restic repository `REPO` to back up to")
+	cmd.Flags().StringVar(&in.Repository, "to", "", "restic repository `REPO` to back up to (default: that of its backup schedule, or the only one)")
 	cmd.Flags().BoolVar(&wait, "wait", true, "wait for the backup to finish; --wait=false prints the task once it has started")
 	return cmd
+}
+
+// chooseRepository returns the repository of the share's backup schedule, or else the only one that
+// the user may use.
+func (r *runner) chooseRepository(ctx context.Context, share string) (string, error) {
+	found, err := r.GetShare(ctx, &pb.GetShareRequest{Share: share})
+	if err != nil {
+		return "", err
+	}
+	resp, err := r.GetMemberRepository(ctx, &pb.GetMemberRepositoryRequest{})
+	if err != nil && !errors.Is(err, cairn.ErrNotSupported) { // An earlier release lacks the call.
+		return "", err
+	}
+	switch scheduled, usable := found.GetShare().GetBackupSchedule().GetRepository(), resp.GetUsable(); {
+	case slices.Contains(usable, scheduled):
+		return scheduled, nil
+	case len(usable) == 1:
+		return usable[0], nil
+	case len(usable) > 1:
+		return "", usagef("backup create: --to is missing; name one of the repositories %s", namelist.Join(usable))
+	}
+	return "", usagef("backup create: --to is missing; name a repository, such as --to offsite")
 }
 
 func (a *App) newBackupListCmd() *cobra.Command {

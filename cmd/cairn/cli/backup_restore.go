@@ -93,6 +93,7 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		return err
 	}
 	r.printNotes(n.withKindPrefix(name), resp.GetNotes())
+	r.noteSingleCopies(ctx, resp.GetShare())
 	if r.printIfDryRun("restore backup %s as %s", backupName(in.GetBackup()), n.withKindPrefix(name)) {
 		return r.print(shareView.newRowResult(resp.GetShare()))
 	}

@@ -62,6 +62,8 @@ func (a *App) createAdmin(ctx context.Context, cfg node.Config, in userOptions) 
 	defer r.close()
 	in.name = cmp.Or(in.name, "admin-"+name)
 	switch err = createUser(ctx, r, in); {
+	case err == nil:
+		a.notef("the certificate expires in %d days; to renew it, run this command again with --force, and with --days for up to 3650", in.days)
 	case errors.Is(err, errs.ErrNoServer):
 		return &messageError{fmt.Sprintf("node %s: does not respond at %s; start its server, or use another node", name, local.Addresses[0]), cairn.ErrUnavailable}
 	case errors.Is(err, cairn.ErrDenied):

@@ -68,18 +68,26 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 		ctx, cancel = context.WithTimeout(ctx, f.timeout)
 		defer cancel()
 	}
-	r, err := a.connect(f)
+	hasProject := s.features&withProject != 0
+	usesCurrent := hasProject && s.features&ignoresCurrentProject == 0 || s.features&withProjectArg != 0 && len(args) == 0
+	r, err := a.connectInCurrentProject(f, usesCurrent)
 	if err != nil {
 		return err
+	}
+	if err := r.checkCurrentProjectIsMeant(ctx, s, args); err != nil {
+		return commandOrCloseError(err, r.close())
 	}
 	project := ""
 	switch {
 	case s.namedProject != nil:
 		project = s.namedProject(args)
 	case slices.Contains(creatingVerbs, s.use):
-		project = f.project
+		project = r.selectedProject()
 	}
 	err = r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) })
+	if hasProject {
+		err = r.addOtherProjects(ctx, err)
+	}
 	return commandOrCloseError(r.addCallerRole(ctx, explainLocalRootError(r.config, err)), r.close())
 }
 
@@ -134,6 +142,9 @@ func unknownCommandError(cmd *cobra.Command, typed string) error {
 	cmd.SuggestionsMinimumDistance = 2
 	if near := cmd.SuggestionsFor(typed); len(near) > 0 {
 		return usagef("%s: unknown command %q; did you mean %s?", commandName(cmd), typed, strings.Join(near, " or "))
+	}
+	if !cmd.HasParent() {
+		return usagef("%s: unknown command %q; see: cairn help %s", commandName(cmd), typed, commandsTopic)
 	}
 	return usagef("%s: unknown command %q; see: %s --help", commandName(cmd), typed, cmd.CommandPath())
 }

@@ -48,7 +48,7 @@ func (a *App) fetchCompletions(cmd *cobra.Command, complete completer, args []st
 	}
 	ctx, cancel := context.WithTimeout(cmd.Context(), completionTimeout)
 	defer cancel()
-	r, err := a.connect(&flags{config: flagValue(cmd, "config"), project: flagValue(cmd, "project"), stale: true})
+	r, err := a.connectInCurrentProject(&flags{config: flagValue(cmd, "config"), project: flagValue(cmd, "project"), stale: true}, true)
 	if err != nil {
 		return nil
 	}

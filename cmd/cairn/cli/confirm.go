@@ -15,7 +15,11 @@ func (r *runner) confirm(ctx context.Context, needsYes bool, format string, args
 	if r.flags.change.yes || r.flags.change.dryRun {
 		return nil
 	}
-	return r.App.confirm(ctx, needsYes, sanitizeLine(fmt.Sprintf(format, args...)))
+	prompt := fmt.Sprintf(format, args...)
+	if r.currentProject != "" {
+		prompt = "project " + r.currentProject + ": " + prompt
+	}
+	return r.App.confirm(ctx, needsYes, sanitizeLine(prompt))
 }
 
 // confirm prints the details and then prompts for confirmation.

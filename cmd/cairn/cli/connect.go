@@ -17,6 +17,8 @@ type runner struct {
 	*App
 	api
 	flags *flags
+	// currentProject is the project of cairn project use, if it applies to this command.
+	currentProject string
 }
 
 // api embeds the clients of all API services.
@@ -179,8 +181,8 @@ func (r *runner) suggestCommand(format string, args ...any) string {
 	if r.flags.config != "" {
 		command += " --config " + shellQuote(r.flags.config)
 	}
-	if r.flags.project != "" {
-		command += " --project " + shellQuote(r.flags.project)
+	if project := r.selectedProject(); project != "" {
+		command += " --project " + shellQuote(project)
 	}
 	return command
 }
@@ -230,7 +232,7 @@ func (r *runner) appendProjectName(message string) string {
 	case "*":
 		return message
 	case "":
-		return message + " in your default project; select another with --project"
+		return message + " in your default project; select another with --project or cairn project use"
 	default:
 		return message + " in project " + project
 	}

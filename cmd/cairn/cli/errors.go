@@ -82,9 +82,9 @@ func exitCode(err error) int {
 func formatError(err error) string { return adaptAdviceToRole(formatErrorForAnyRole(err), err) }
 
 func formatErrorForAnyRole(err error) string {
-	text := strings.ReplaceAll(sanitizeLine(err.Error()), context.Canceled.Error(), "interrupted")
-	if rest, ok := strings.CutSuffix(text, ": "+cairn.ErrInvalid.Error()); ok {
-		text = strings.TrimSpace(rest) // Drop the ErrInvalid suffix: the message already says what is invalid.
+	text := strings.TrimSpace(strings.ReplaceAll(sanitizeLine(cairn.TrimSentinels(err.Error())), context.Canceled.Error(), "interrupted"))
+	if elsewhere, ok := errors.AsType[*elsewhereError](err); ok {
+		return "cairn: " + text + "; " + elsewhere.advice()
 	}
 	if advice := remedyForError(err); advice != "" {
 		return "cairn: " + text + "; " + advice

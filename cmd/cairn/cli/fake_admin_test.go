@@ -235,7 +235,7 @@ func (srv *fakeServer) CreateType(_ context.Context, in *pb.CreateTypeRequest) (
 }
 
 func (srv *fakeServer) ListTypes(context.Context, *pb.ListTypesRequest) (*pb.ListTypesResponse, error) {
-	return &pb.ListTypesResponse{Types: []*pb.ShareType{newTestShareType()}}, nil
+	return &pb.ListTypesResponse{Types: []*pb.ShareType{newTestShareType()}, ProtectingTypes: map[string]string{"webdav": "replicated", "nbd": "mirrored"}}, nil
 }
 
 func (srv *fakeServer) GetType(_ context.Context, in *pb.GetTypeRequest) (*pb.GetTypeResponse, error) {

@@ -93,3 +93,7 @@ func (srv *fakeServer) ListBackupPlans(context.Context, *pb.ListBackupPlansReque
 		{Share: "media", Project: "default", When: "1d", Keep: "7", Repository: "offsite", InheritedFrom: "type/default"},
 	}}, nil
 }
+
+func (srv *fakeServer) GetMemberRepository(context.Context, *pb.GetMemberRepositoryRequest) (*pb.GetMemberRepositoryResponse, error) {
+	return &pb.GetMemberRepositoryResponse{Usable: []string{"offsite"}}, nil
+}

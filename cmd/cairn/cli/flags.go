@@ -14,7 +14,7 @@ import (
 )
 
 // featureSet is a bit set that selects the common flags of a command.
-type featureSet uint8
+type featureSet uint16
 
 const (
 	// withOutput adds -o and the other output format flags.
@@ -33,6 +33,10 @@ const (
 	noDeadline
 	// withVolumes explains in the help that the argument SHARE can name a volume.
 	withVolumes
+	// ignoresCurrentProject is for a command with --project that cairn project use must not narrow.
+	ignoresCurrentProject
+	// withProjectArg is for a command whose only argument is a project, by default the current one.
+	withProjectArg
 )
 
 // flags holds the values of the flags that are common to all commands.
@@ -76,7 +80,7 @@ func (f *flags) register(a *App, cmd *cobra.Command, features featureSet) {
 		set.DurationVar(&f.timeout, "timeout", responseTimeout, "give up after this time")
 	}
 	if features&withProject != 0 {
-		set.StringVar(&f.project, "project", "", "project to operate in (default: from the client configuration)")
+		set.StringVar(&f.project, "project", "", "project to operate in (default: see cairn project use)")
 		mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	}
 	if features&withStale != 0 {

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+
+	"github.com/cairn-storage/cairn"
 )
 
 // This file gives similar commands the same forms, so that what a user learns from one works for
@@ -34,6 +36,9 @@ func addCommonForms(cmd *cobra.Command) {
 	if flags.Lookup("as") != nil && flags.Lookup("name") == nil {
 		addFlagAlias(cmd, "name", "as")
 	}
+	if len(args) > 1 && args[1] == "SNAPSHOT" {
+		acceptSnapshotPath(cmd)
+	}
 	// The first argument is the command's subject, and never a flag.
 	if last := len(args) - 1; last > 0 && valueFlags[args[last]] != "" {
 		acceptLastArgAsFlag(cmd, args, valueFlags[args[last]])
@@ -45,6 +50,28 @@ func addCommonForms(cmd *cobra.Command) {
 			return
 		}
 	}
+}
+
+// acceptSnapshotPath lets one argument replace the first two: docs/before, as for --from-snapshot, or
+// docs@before, as for a backup.
+func acceptSnapshotPath(cmd *cobra.Command) {
+	validate, run := cmd.Args, cmd.RunE
+	split := func(args []string) []string {
+		if len(args) == 0 {
+			return args
+		}
+		path := args[0]
+		if strings.Count(path, "/") > 1 {
+			path = trimKindPrefix(cairn.KindSnapshot, path)
+		}
+		at := strings.LastIndexAny(path, "/@")
+		if at < 0 || path[at] == '/' && isNamedInProject(cairn.Kind(path[:at])) {
+			return args
+		}
+		return append([]string{path[:at], path[at+1:]}, args[1:]...)
+	}
+	cmd.Args = func(cmd *cobra.Command, args []string) error { return validate(cmd, split(args)) }
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return run(cmd, split(args)) }
 }
 
 // addFlagAlias adds a flag that sets the value of an existing one.

@@ -28,7 +28,7 @@ var projectArg = arg{"PROJECT", completeProjects}
 
 func (a *App) newProjectCmd() *cobra.Command {
 	return a.newParentCommand("project", "Projects: the owners of shares and volumes",
-		a.newProjectCreateCmd(), a.newProjectListCmd(), a.newProjectShowCmd(), a.newProjectSetCmd(), a.newProjectDeleteCmd())
+		a.newProjectCreateCmd(), a.newProjectListCmd(), a.newProjectShowCmd(), a.newProjectUseCmd(), a.newProjectSetCmd(), a.newProjectDeleteCmd())
 }
 
 func (a *App) newProjectCreateCmd() *cobra.Command {
@@ -171,7 +171,7 @@ operators and administrators can manage them. If it has any, the command needs a
 }
 
 // creatingVerbs are the commands that put something into the project of --project.
-var creatingVerbs = []string{"accept", "apply", "create", "import", "manage", "restore"}
+var creatingVerbs = []string{"accept", "create", "import", "manage", "restore"}
 
 const (
 	// projectLookupTimeout is short, because the warning must not delay the command for long.
@@ -183,21 +183,29 @@ const (
 // because the name may be mistyped. It does not reject the name: scripts create projects this way.
 // If the lookup fails, there is no warning, and change reports the fault of the cluster.
 func (r *runner) warnIfProjectIsNew(ctx context.Context, project string, change func() error) error {
-	if project == "" || project == "*" {
-		return change()
-	}
-	lookup, cancel := context.WithTimeout(ctx, projectLookupTimeout)
-	defer cancel()
-	if _, err := r.client.Projects().GetProject(lookup, &pb.GetProjectRequest{Project: project}); !errors.Is(err, cairn.ErrNotFound) {
-		return change()
-	}
-	hint := "see: cairn project list"
-	if others, err := r.listProjects(lookup); err == nil && len(others) <= maxProjectsInWarning {
-		hint = "the other projects are: " + strings.Join(mapToStrings(others, (*pb.Project).GetName), ", ")
-	}
+	warning := r.describeNewProject(ctx, project)
 	if err := change(); err != nil {
 		return err
 	}
-	r.notef("warning: project %s did not exist, so check its spelling; %s", project, hint)
+	if warning != "" {
+		r.notef("%s", warning)
+	}
 	return nil
+}
+
+// describeNewProject returns a warning if the project is known not to exist, and otherwise "".
+func (r *runner) describeNewProject(ctx context.Context, project string) string {
+	if project == "" || project == "*" {
+		return ""
+	}
+	ctx, cancel := context.WithTimeout(ctx, projectLookupTimeout)
+	defer cancel()
+	if _, err := r.client.Projects().GetProject(ctx, &pb.GetProjectRequest{Project: project}); !errors.Is(err, cairn.ErrNotFound) {
+		return ""
+	}
+	hint := "see: cairn project list"
+	if others, err := r.listProjects(ctx); err == nil && len(others) <= maxProjectsInWarning {
+		hint = "the other projects are: " + strings.Join(mapToStrings(others, (*pb.Project).GetName), ", ")
+	}
+	return "warning: project " + project + " did not exist, so check its spelling; " + hint
 }

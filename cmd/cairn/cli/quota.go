@@ -104,7 +104,7 @@ func (a *App) newQuotaCmd() *cobra.Command {
 func (a *App) newQuotaShowCmd() *cobra.Command {
 	limits := &pb.ListLimitsRequest{}
 	cmd := a.newCommand(commandSpec{
-		use: "show", args: []arg{{"[PROJECT]", completeProjects}}, short: "Show usage and limits of a project", features: withOutput | withStale,
+		use: "show", args: []arg{{"[PROJECT]", completeProjects}}, short: "Show usage and limits of a project", features: withOutput | withStale | withProjectArg,
 		long: "Show usage and limits of a project (default: your own).",
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.GetQuotaRequest{Read: r.readOptions()}
@@ -165,7 +165,7 @@ cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
 cairn quota set team-a --volumes 10 --volume-size 500GiB
 cairn quota set team-a --user ann --size 100GiB --max-share-size 20GiB
 cairn quota set --defaults --shares 50 --volumes 50`,
-		features:     withOutput | withDryRun,
+		features:     withOutput | withDryRun | withProjectArg,
 		namedProject: func(args []string) string { return trimKindPrefix(cairn.KindQuota, strings.Join(args, "")) },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if options.defaults == (len(args) > 0) {

@@ -11,21 +11,6 @@ import (
 	"github.com/cairn-storage/cairn/program"
 )
 
-const rootLong = `Cairn turns Linux machines with disks into a storage cluster.
-
-Commands need a client configuration from cairn cluster init, cairn user create or cairn dev. They look for it in this order:
---config FILE, $CAIRN_CONFIG, ~/.config/cairn/config.toml. $CAIRN_ADDR (host:port, separated by commas) replaces its addresses.
-Root on a node needs none: it is the first administrator where it created the cluster, and a reader elsewhere.
-Without $CAIRN_ADDR, commands fall back on the cluster's other nodes, which they remember in ~/.cache/cairn.
-
-Results go to stdout, everything else to stderr. -o chooses the format: json is the proto JSON of the resource (an array for
-lists), and name prints what other commands accept. Write sizes as 10GiB or 1.5TiB. 10G means 10GiB, 10GB means 10 times
-1000^3 bytes, and a plain number of at least 1MiB means bytes.
-
-Exit codes: 0 ok; 2 usage; 3 not found; 4 conflict (exists, busy, in use); 5 precondition (state, quota, capacity, data
-loss, not supported); 6 time-out or unknown outcome; 7 unavailable, nothing was changed; 130 interrupted; 1 anything
-else, such as permission denied. An error is one line on stderr that says what failed, why, and what to do.`
-
 // usageTemplate is cobra's default template, except that it does not show a parent command as
 // runnable without a subcommand.
 const usageTemplate = `Usage:{{if .HasAvailableSubCommands}}
@@ -51,7 +36,7 @@ func (a *App) newRootCmd() *cobra.Command {
 		a.newApplyCmd(), a.newDiffCmd(), a.newExportCmd(), a.newTakeoverCmd(), a.newCSICmd(), a.newProxmoxCmd(),
 		a.newTaskCmd(), a.newUserCmd(), a.newEventsCmd(), a.newHistoryCmd(), a.newTopCmd(), a.newWhyCmd(), a.newPlacementCmd(), a.newRebalanceCmd(), a.newChaosCmd(), a.newDoctorCmd(), a.newSupportBundleCmd(), a.newCompletionCmd(), a.newVersionCmd())
 	addCommonForms(root)
-	root.Long = rootLong
+	addHelp(root)
 	root.SilenceErrors, root.SilenceUsage = true, true
 	root.CompletionOptions.DisableDefaultCmd = true
 	root.SetUsageTemplate(usageTemplate)
@@ -67,25 +52,6 @@ func (a *App) newRootCmd() *cobra.Command {
 		return unknown(cmd, args)
 	}
 	return root
-}
-
-// newHelpCmd replaces cobra's help command, so that an unknown topic is an error.
-func (a *App) newHelpCmd() *cobra.Command {
-	return &cobra.Command{
-		Use: "help [COMMAND...]", Short: "Show the help of a command", Long: "Show the help of a command.",
-		ValidArgsFunction: cobra.NoFileCompletions,
-		RunE: func(cmd *cobra.Command, args []string) error {
-			topic, rest, err := cmd.Root().Find(args)
-			if err != nil {
-				return err
-			}
-			if len(rest) > 0 {
-				return unknownCommandError(topic, rest[0])
-			}
-			topic.InitDefaultHelpFlag()
-			return topic.Help()
-		},
-	}
 }
 
 func (a *App) newCompletionCmd() *cobra.Command {

@@ -126,6 +126,9 @@ func (a *App) initCluster(ctx context.Context, o initOptions) error {
 
 // startFirstNode prints the path of the administrator's file, and starts the node or explains how to.
 func (a *App) startFirstNode(ctx context.Context, s *setup, adminFile string) error {
+	if a.Terminal(a.Stdout) {
+		fmt.Fprint(a.Stdout, "the administrator's client configuration is in ") // Scripts read the bare path.
+	}
 	fmt.Fprintln(a.Stdout, adminFile)
 	if s.start {
 		if err := a.startService(ctx, s.config, s.isWitness); err != nil {

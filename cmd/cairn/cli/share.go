@@ -136,7 +136,7 @@ cairn share create docs --size 10GiB --dry-run`,
 	} else {
 		typeHelp += "; the built-in types " + cairn.MirroredShareType + " and " + cairn.PairShareType + " replicate NFS and SMB shares synchronously, and " + cairn.ReplicatedType + " any share asynchronously"
 	}
-	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: "+n.defaultType+")")
+	cmd.Flags().StringVar(&in.Type, "type", "", typeHelp+" (default: see cairn type list, or "+n.defaultType+")")
 	cmd.Flags().StringVar(&in.Zone, "zone", "", "only pools of nodes in this zone")
 	a.addAffinityFlags(cmd, &in.Near, &in.ApartFrom)
 	const replicasHelp = "number of replicas, on different nodes; types created without replication_type allow only one, and default_replicas changes the default"
@@ -206,6 +206,9 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	share := resp.GetShare()
 	r.printNotes(shareRef(share), resp.GetNotes())
 	r.warnAboutPartialSector(shareRef(share), share.GetSize())
+	if !resp.GetExisted() {
+		r.noteSingleCopies(ctx, share)
+	}
 	switch {
 	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))

@@ -47,7 +47,7 @@ func (a *App) newSnapshotFilesCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "files", args: []arg{anyShareArg, {"SNAPSHOT", completeSnapshots}, {name: "[PATH]"}}, short: "List a directory in a snapshot",
 		long:     "List a directory in a snapshot of a file share. PATH starts at the root of the share, which is the default.\nSymbolic links are not followed.",
-		example:  "cairn snapshot files docs before\ncairn snapshot files docs before reports/2026",
+		example:  "cairn snapshot files docs before\ncairn snapshot files docs/before reports/2026",
 		features: withOutput | withProject,
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in := &pb.ListSnapshotFilesRequest{}

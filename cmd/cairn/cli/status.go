@@ -38,7 +38,7 @@ func (e *exitCodeError) Error() string { return fmt.Sprintf("status: exit code %
 func (a *App) newStatusCmd() *cobra.Command {
 	var listsAll bool
 	cmd := a.newCommand(commandSpec{
-		use: "status", short: "Show whether the cluster is healthy, and what to do if it is not", features: withOutput | withProject,
+		use: "status", short: "Show whether the cluster is healthy, and what to do if it is not", features: withOutput | withProject | ignoresCurrentProject,
 		long: `Show the overall health of the cluster, then each problem and the next step to fix it. This works without a quorum. With
 --project, or for a user who is bound to a project, the result covers that project's shares, volumes and groups. A cause that
 affects more than three of them is shown once, with their number; --all lists each.

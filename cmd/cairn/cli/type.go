@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -23,6 +25,7 @@ var typeView = view[*pb.ShareType]{
 		{Header: "DISPLAY NAME", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return sanitizeLine(t.GetDisplayName()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return t.GetId() }},
 		{Header: "BACKUPS", Wide: true, Cell: func(_ formatter, t *pb.ShareType) string { return formatBackupSchedule(t.GetBackupSchedule()) }},
+		{Header: "DEFAULT FOR", omitIfEmpty: true, Cell: func(_ formatter, t *pb.ShareType) string { return strings.Join(t.GetDefaultFor(), "\n") }},
 	},
 }
 
@@ -102,6 +105,7 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 func (a *App) newTypeListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List the share types", features: withOutput | withStale,
+		long: "List the share types. If cairn type set --default has chosen any, DEFAULT FOR names their projects, or * for all others.",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions(), IncludeBuiltIn: true})
 			if err != nil {
@@ -130,19 +134,26 @@ func (a *App) newTypeSetCmd() *cobra.Command {
 	var specs keyValues
 	var backups backupScheduleFlags
 	var name, displayName, description string
-	var private bool
+	var private, isDefault bool
+	var project string
 	var cmd *cobra.Command
 	cmd = a.newCommand(commandSpec{
-		use: "set", args: []arg{typeArg}, short: "Rename a share type, or change its extra specs, projects or backup schedule",
-		long: `Rename a share type, or change its extra specs, projects or backup schedule.
+		use: "set", args: []arg{typeArg}, short: "Make a type the default, rename it, or change its extra specs, projects or backups",
+		long: `Make a type the default, rename it, or change its extra specs, projects or backup schedule.
+
+With --default, new shares or volumes get the type unless they name another: in the project of --project, or else in all
+projects that have no default of their own. Shares and volumes each have one default. Existing ones keep their type.
 
 New extra specs also apply to the type's existing shares, including those in the recycle bin. The command refuses a change that one
 of them does not allow. A project that loses access to a private type keeps its shares, but cannot create or restore any.`,
 		example: `
+cairn type set mirrored-share --default
+cairn type set local --default --project test
 cairn type set plain --name basic --spec recycle_bin=30d
 cairn type set fast --private --allow web --deny test
 cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14x1d,8x1w`,
-		features: withOutput | withDryRun,
+		features:     withOutput | withDryRun,
+		namedProject: func([]string) string { return project },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			flags := cmd.Flags()
 			if flags.Changed("name") {
@@ -158,6 +169,14 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 				in.Private = &private
 			}
 			target := trimKindPrefix(cairn.KindType, args[0])
+			switch scope := []string{cmp.Or(project, string(cairn.EveryProject))}; {
+			case isDefault:
+				in.AddDefaultFor = scope
+			case flags.Changed("default"):
+				in.RemoveDefaultFor = scope
+			case project != "":
+				return usagef("type/%s: --project needs --default; to give access to a private type, use --allow", target)
+			}
 			schedule, err := backups.schedule()
 			if err != nil {
 				return err
@@ -172,6 +191,9 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 				return err
 			}
 			warn()
+			if isDefault && !slices.Contains(resp.GetType().GetDefaultFor(), in.GetAddDefaultFor()[0]) {
+				return &messageError{"type/" + target + ": is not the default, because the leader's version has no such setting", cairn.ErrUpgrade}
+			}
 			if isDefaultScheduleSetBy(in) {
 				r.warnIfLocalSharesLackSchedules(ctx, "*")
 			}
@@ -183,6 +205,9 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 			return r.print(typeView.newRowResult(resp.GetType()))
 		},
 	})
+	cmd.Flags().BoolVar(&isDefault, "default", false, "make it the default for its format; --default=false ends that")
+	cmd.Flags().StringVar(&project, "project", "", "with --default: only in this project (default: in all)")
+	mustRegisterCompletion(cmd, "project", a.completeFlag(completeProjects))
 	cmd.Flags().StringVar(&name, "name", "", "new name; its shares keep the type")
 	cmd.Flags().StringVar(&displayName, "display-name", "", "the name that OpenStack's clients see; an empty value removes it")
 	cmd.Flags().StringVar(&description, "description", "", "free-form description; an empty value removes it")

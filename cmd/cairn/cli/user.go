@@ -40,9 +40,10 @@ type userOptions struct {
 func (a *App) newUserCreateCmd() *cobra.Command {
 	in := userOptions{}
 	cmd := a.newCommand(commandSpec{
-		use: "create", args: []arg{{name: "NAME"}}, short: "Create a user, or renew a user's certificate",
+		use: "create", args: []arg{{name: "NAME"}}, short: "Create a user with a certificate in a file, or renew the certificate",
 		long: `Create a user and write a client configuration for it, readable only by its owner. The private key is created here and never
-leaves this machine. If the user exists, it gets a new certificate, and the old one stops working.
+leaves this machine. If the user exists, it gets a new certificate, and the old one stops working. For a person who
+uses the console or SMB, see cairn user add.
 
 admin     everything, including nodes and users
 operator  everything with shares of all projects; drain nodes and freeze pools

@@ -27,7 +27,7 @@ type accountOptions struct {
 func (a *App) newUserAddCmd() *cobra.Command {
 	in := &accountOptions{}
 	cmd := a.newCommand(commandSpec{
-		use: "add", args: []arg{{name: "NAME"}}, short: "Create a user without a certificate, for the console, SMB and OpenStack's APIs",
+		use: "add", args: []arg{{name: "NAME"}}, short: "Add a person, with a password for the console, SMB and OpenStack's APIs",
 		long: `Create a user who has no certificate and does not expire. The user can log in once it has a password and a role. Give them
 here, or later with cairn user password and cairn user grant. If NAME is not a valid name or a deleted user had it, the user
 logs in as NAME but gets a random name here.

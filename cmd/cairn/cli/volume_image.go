@@ -43,7 +43,7 @@ or 20 seconds after this command was killed.`,
 		},
 	})
 	cmd.Flags().Var(&bytes, "size", "size, such as 10GiB (default: the image's)")
-	cmd.Flags().StringVar(&in.Type, "type", "", "volume type (default: "+volumes.defaultType+")")
+	cmd.Flags().StringVar(&in.Type, "type", "", "volume type (default: see cairn type list, or "+volumes.defaultType+")")
 	cmd.Flags().StringVar(&in.Protocol, "proto", "", "access `PROTOCOL`: "+cairn.JoinProtocols(cairn.Protocols(cairn.FormatBlock))+" (default: the first one that the cluster serves)")
 	cmd.Flags().Int64Var(&in.SectorSize, "sector-size", 0, "`BYTES` in a sector of the image: 512 or 4096 (default: detect it)")
 	cmd.Flags().Var(&enumFlag{&options.Format, diskimage.Formats()}, "format", "`FORMAT` of the unpacked image (default: detect it)")
@@ -88,6 +88,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 		return err
 	}
 	r.printNotes(shareRef(started.GetVolume()), started.GetNotes())
+	r.noteSingleCopies(ctx, started.GetVolume())
 	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error {
 		if size := in.GetSectorSize(); size != 0 && size != cmp.Or(disk.SectorSize, cairn.DefaultSectorSize) { // An old leader has ignored it.
 			return fmt.Errorf("its data needs %d-byte sectors; use a type with %s=%[1]d, or upgrade every node first: %[3]w", size, cairn.SpecSectorSize, cairn.ErrUpgrade)

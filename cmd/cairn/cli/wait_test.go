@@ -148,7 +148,8 @@ func TestProgressIsShownAndErasedOnTerminal(t *testing.T) {
 	if o.code != exitOK || o.stdout != "share/new\n" {
 		t.Fatalf("exit code %d: %q, %q", o.code, o.stdout, o.stderr)
 	}
-	if !strings.HasPrefix(o.stderr, clearLine+"share/new: creating, ") || !strings.HasSuffix(o.stderr, clearLine) || strings.Contains(o.stderr, "\n") {
+	_, progress, _ := strings.Cut(o.stderr, "would protect it\n")
+	if !strings.HasPrefix(progress, clearLine+"share/new: creating, ") || !strings.HasSuffix(progress, clearLine) || strings.Contains(progress, "\n") {
 		t.Errorf("stderr %q", o.stderr)
 	}
 }
@@ -159,7 +160,7 @@ func TestRetriesUnavailableCluster(t *testing.T) {
 	srv := newFakeServer(t)
 	srv.fail["CreateShare"] = fmt.Errorf("cluster: no leader: %w", cairn.ErrUnavailable)
 	o := srv.runCommand(t.Context(), invocation{args: []string{"share", "create", "new", "--size", "1GiB", "--timeout", "2s"}})
-	if want := "cairn: cluster: no leader: unavailable; nothing was changed; see: cairn status\n"; o.code != exitUnavailable || o.stderr != want {
+	if want := "cairn: cluster: no leader; nothing was changed; see: cairn status\n"; o.code != exitUnavailable || o.stderr != want {
 		t.Errorf("exit code %d: %s", o.code, o.stderr)
 	}
 	if requests := srv.takeRequests(); len(requests) < 2 || len(slices.Compact(requests)) != 1 {
