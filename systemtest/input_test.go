@@ -57,7 +57,7 @@ var rejectedCommands = []struct {
 	{"extend to a smaller size", []string{"share", "extend", "docs", "1MiB"}, exitUsage, []string{"docs"}},
 	{"share quota exceeded", []string{"share", "create", "second", "--size", "1MiB", "--project", "small"}, exitPrecondition, []string{"quota", "small"}},
 	{"capacity", []string{"share", "create", "x", "--size", "11GiB"}, exitPrecondition, []string{"capacity", "n1/data"}},
-	{"extend beyond the pool's capacity", []string{"share", "extend", "docs", "11GiB"}, exitPrecondition, []string{"capacity"}},
+	{"extend beyond the pool's capacity", []string{"share", "extend", "docs", "11GiB"}, exitPrecondition, []string{"cannot promise"}},
 	{"unknown type", []string{"share", "create", "x", "--size", "1GiB", "--type", "gold"}, exitNotFound, []string{"gold"}},
 	{"unknown share", []string{"share", "delete", "nothing", "--yes"}, exitNotFound, []string{"nothing"}},
 	{"unknown command", []string{"share", "destroy", "docs"}, exitUsage, []string{"destroy"}},

@@ -93,11 +93,14 @@ func restoreBackup(ctx context.Context, r *runner, in *pb.RestoreBackupRequest, 
 		return err
 	}
 	r.printNotes(n.withKindPrefix(name), resp.GetNotes())
-	r.noteSingleCopies(ctx, resp.GetShare())
 	if r.printIfDryRun("restore backup %s as %s", backupName(in.GetBackup()), n.withKindPrefix(name)) {
 		return r.print(shareView.newRowResult(resp.GetShare()))
 	}
-	return r.printRestored(ctx, n.withKindPrefix(name), resp)
+	if err := r.printRestored(ctx, n.withKindPrefix(name), resp); err != nil {
+		return err
+	}
+	r.noteSingleCopies(ctx, resp.GetShare())
+	return nil
 }
 
 // printRestored waits for a restore, unless --wait=false is given, and prints its share.

@@ -206,13 +206,11 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	share := resp.GetShare()
 	r.printNotes(shareRef(share), resp.GetNotes())
 	r.warnAboutPartialSector(shareRef(share), share.GetSize())
-	if !resp.GetExisted() {
-		r.noteSingleCopies(ctx, share)
-	}
 	switch {
 	case resp.GetExisted():
 		r.notef("%s exists already, with this specification", shareRef(share))
 	case r.printIfDryRun("create %s (%s) on %s", shareRef(share), cairn.FormatSize(share.GetSize()), strings.ReplaceAll(formatReplicaPools(share), "\n", ", ")):
+		r.noteSingleCopies(ctx, share)
 		return r.print(shareView.newRowResult(share))
 	}
 	if err := r.waitForServerOf(ctx, share); err != nil {
@@ -220,6 +218,9 @@ func createShare(ctx context.Context, r *runner, n shareKind, in *pb.CreateShare
 	}
 	if share, err = r.waitForShare(ctx, in, resp); err != nil {
 		return err
+	}
+	if !resp.GetExisted() {
+		r.noteSingleCopies(ctx, share)
 	}
 	if why := share.GetMove().GetReason(); why != "" {
 		r.notef("%s: created in another pool, because the first one failed: %s", shareRef(share), why)

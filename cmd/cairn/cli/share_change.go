@@ -236,7 +236,6 @@ func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool 
 		return err
 	}
 	share := resp.GetShare()
-	r.noteSingleCopies(ctx, share)
 	if share.GetProtocol() == string(cairn.ProtocolSMB) {
 		r.notef("files that not every Unix user can read stay closed over SMB, except to a rule with the level admin; to open them to all, run chmod -R o+rX on them before the first rule")
 	}
@@ -248,6 +247,7 @@ func adoptExistingDataAsShare(ctx context.Context, r *runner, n shareKind, pool 
 			return err
 		}
 	}
+	r.noteSingleCopies(ctx, share)
 	return r.print(shareView.newRowResult(share))
 }
 

@@ -88,7 +88,6 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 		return err
 	}
 	r.printNotes(shareRef(started.GetVolume()), started.GetNotes())
-	r.noteSingleCopies(ctx, started.GetVolume())
 	err = r.runVolumeImportOrExport(ctx, volumes.withKindPrefix(in.GetName()), started.GetTask(), func(ctx context.Context, disk imagecopy.Disk) error {
 		if size := in.GetSectorSize(); size != 0 && size != cmp.Or(disk.SectorSize, cairn.DefaultSectorSize) { // An old leader has ignored it.
 			return fmt.Errorf("its data needs %d-byte sectors; use a type with %s=%[1]d, or upgrade every node first: %[3]w", size, cairn.SpecSectorSize, cairn.ErrUpgrade)
@@ -105,6 +104,7 @@ func importVolume(ctx context.Context, r *runner, in *pb.ImportVolumeRequest, fi
 	if in.GetSectorSize() == cairn.LargeSectorSize {
 		r.notef("%s: has %d-byte sectors, like its image", shareRef(found.GetShare()), in.GetSectorSize())
 	}
+	r.noteSingleCopies(ctx, found.GetShare())
 	r.printWarnings(found.GetShare().GetTask().GetWarnings())
 	return r.print(shareView.newRowResult(found.GetShare()))
 }

@@ -148,7 +148,7 @@ func TestProgressIsShownAndErasedOnTerminal(t *testing.T) {
 	if o.code != exitOK || o.stdout != "share/new\n" {
 		t.Fatalf("exit code %d: %q, %q", o.code, o.stdout, o.stderr)
 	}
-	_, progress, _ := strings.Cut(o.stderr, "would protect it\n")
+	progress, _, _ := strings.Cut(o.stderr, "share/new: has a single copy")
 	if !strings.HasPrefix(progress, clearLine+"share/new: creating, ") || !strings.HasSuffix(progress, clearLine) || strings.Contains(progress, "\n") {
 		t.Errorf("stderr %q", o.stderr)
 	}
