@@ -237,7 +237,7 @@ func remediationAdvice(c cairn.Condition) string {
 		if c.IsWitness {
 			return "start the witness, or check its network and log; if the machine is lost, join another witness, which replaces it: cairn node join --help"
 		}
-		return "start the node's server, or check its network and log; if the machine is lost, see what its removal loses: cairn node remove " + c.Origin.Name + " --force --dry-run"
+		return "start the node's server, or check its network and log; if the machine is lost, an operator can see what its removal loses: cairn node remove " + c.Origin.Name + " --force --dry-run"
 	case cairn.ReasonNodeUnreachable:
 		return "check the node's firewall, cable, switch port and MTU; it returns by itself after the repair"
 	case cairn.ReasonLinkBroken:
