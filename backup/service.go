@@ -199,6 +199,6 @@ func backupToPB(repository string, b Backup) *pb.Backup {
 	return &pb.Backup{
 		Id: b.ID, Repository: repository, Share: b.ShareName(), Project: string(b.Of.Project), ShareId: string(b.Of.ID), Protocol: string(b.Of.Protocol), Type: b.Of.Type,
 		Size: b.Of.Size, SectorSize: b.Of.SectorSize, CreatedAt: b.At.UTC().Format(time.RFC3339), Host: b.Host, Bytes: cmp.Or(b.Bytes, b.Space), Stored: b.Stored, Task: string(b.Task),
-		Scheduled: b.Planned, Omitted: b.Omitted, Encrypted: b.Of.IsEncrypted(), SmbOptions: cairn.WithSMBOptions(nil, b.Of.Metadata),
+		Scheduled: b.Planned, Omitted: b.Omitted, Empty: b.IsEmpty, Encrypted: b.Of.IsEncrypted(), SmbOptions: cairn.WithSMBOptions(nil, b.Of.Metadata),
 	}
 }

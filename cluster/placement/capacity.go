@@ -12,19 +12,23 @@ import (
 // Capacity returns the total size of the shares that still fit, and the size of the largest one.
 // Each share has that many replicas, on different nodes. req.Size is ignored.
 func Capacity(req Request, replicas int, candidates []Candidate) (available, largest int64, err error) {
-	req.Size = 1
 	j, err := newEvaluator(req, candidates)
 	if err != nil {
 		return 0, 0, err
 	}
 	sums, maxima := map[cairn.NodeID]int64{}, map[cairn.NodeID]int64{}
 	for _, c := range candidates {
-		if j.firstFilterRejection(c) != nil {
-			continue
-		}
 		left := c.Pool.Available(c.Provisioned)
 		if c.Free >= 0 && slices.Contains(c.Pool.Capabilities, cairn.CapThick) {
 			left = min(left, c.Free-c.Pool.Total/100*c.Pool.ReservedPercent)
+		}
+		// A pool or a type's filter can have a minimum size, or a maximum.
+		accepts := func(size int64) bool {
+			j.Size = size
+			return j.firstFilterRejection(c) == nil
+		}
+		if left <= 0 || !accepts(left) && !accepts(max(1, c.Pool.Storage.MinShareSize())) {
+			continue
 		}
 		sums[c.Pool.Node] = addSaturating(sums[c.Pool.Node], left)
 		maxima[c.Pool.Node] = max(maxima[c.Pool.Node], left)

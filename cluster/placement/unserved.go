@@ -16,10 +16,28 @@ const (
 	obstacleSize       = "size_not_enforced"
 )
 
+// unservedPrefix starts the note of a pool that does not serve the protocol directly, and
+// volumesOnlyPrefix replaces it if the pool serves shares on volumes. Both take the protocol.
+const (
+	unservedPrefix    = "serves nothing over %s: "
+	volumesOnlyPrefix = "serves shares on volumes, but no plain directories, over %s: "
+)
+
+// AddVolumeShares records that the pool serves shares on its volumes over the protocol, and corrects
+// a note that denies it.
+func AddVolumeShares(pool *cairn.Pool, protocol cairn.Protocol) {
+	pool.Capabilities = append(pool.Capabilities, protocol.VolumeCapability())
+	for i, note := range pool.Notes {
+		if why, ok := strings.CutPrefix(note, fmt.Sprintf(unservedPrefix, protocol)); ok {
+			pool.Notes[i] = fmt.Sprintf(volumesOnlyPrefix, protocol) + why
+		}
+	}
+}
+
 // explainUnserved returns why no pool serves the protocol, directly or on a volume. A node that runs
 // the protocol's server explains in the notes of each pool that it does not serve.
 func explainUnserved(v *fsm.View, protocol cairn.Protocol, isOnVolume bool) (reason, obstacle string) {
-	prefix := fmt.Sprintf("serves nothing over %s: ", protocol)
+	prefix := fmt.Sprintf(unservedPrefix, protocol)
 	if isOnVolume {
 		prefix = fmt.Sprintf("no synchronous shares over %s: ", protocol)
 	}
@@ -29,6 +47,9 @@ func explainUnserved(v *fsm.View, protocol cairn.Protocol, isOnVolume bool) (rea
 		hasServer = hasServer || fsm.CanServe(pool, &cairn.ShareType{}, protocol)
 		for _, note := range pool.Notes {
 			why, ok := strings.CutPrefix(note, prefix)
+			if !ok && !isOnVolume {
+				why, ok = strings.CutPrefix(note, fmt.Sprintf(volumesOnlyPrefix, protocol))
+			}
 			hasServer = hasServer || strings.Contains(note, fmt.Sprintf(" over %s: ", protocol))
 			switch {
 			case !ok:

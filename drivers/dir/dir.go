@@ -268,7 +268,7 @@ func (p *Pool) Info(ctx context.Context) (drivers.Info, error) {
 
 // describeSnapshots tells the operator which snapshots are full copies.
 func (p *Pool) describeSnapshots() []string {
-	const rejected, copied = "snapshots with NFS and SMB are rejected", "snapshots with iSCSI, and clones, are full copies"
+	const rejected, copied = "NFS and SMB shares have snapshots only if they are stored on volumes", "snapshots with iSCSI, and clones, are full copies"
 	switch {
 	case p.reflink:
 		return []string{rejected}

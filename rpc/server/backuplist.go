@@ -57,7 +57,10 @@ func (s *backupService) listAllRepositories(ctx context.Context) (*pb.ListBackup
 		return nil, err
 	}
 	if len(names) == 0 {
-		const warning = "no repository that you may use is configured on this node; an administrator can add one"
+		warning := "no backup repository is configured on this node; an administrator can add one"
+		if !callerOf(ctx).canUseAllBackups() {
+			warning = "backups may exist, but no repository is open to members; an operator can list and restore them"
+		}
 		return &pb.ListBackupsResponse{Warnings: []string{warning}}, nil
 	}
 	response := &pb.ListBackupsResponse{}

@@ -12,12 +12,28 @@ import (
 )
 
 // forwardedRead is the gRPC metadata key that marks a read forwarded to the leader. A node forwards
-// reads only while it cannot write its own Raft log, or to learn why a failover waits. A leader of an
-// earlier release rejects such a read.
+// reads only while it cannot write its own Raft log, or to learn what only the leader knows. A leader
+// of an earlier release rejects such a read.
 const forwardedRead = "cairn-forwarded-read"
 
 func isForwardedRead(ctx context.Context) bool {
 	return len(metadata.ValueFromIncomingContext(ctx, forwardedRead)) > 0
+}
+
+// readFromLeader returns the leader's response to a read, which has details that other nodes lack.
+// It returns nil if the read is stale, if this node leads, or if the leader does not respond in time.
+// The caller then responds without those details.
+func readFromLeader[Response any](ctx context.Context, s *Server, method string, req any) *Response {
+	if allowsStaleRead(req) || s.cfg.Leadership.IsLeader() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, nodeQueryTimeout)
+	defer cancel()
+	response, err := s.sendToLeader(ctx, req, &grpc.UnaryServerInfo{FullMethod: method}, forwardedRead, "true")
+	if err != nil {
+		return nil
+	}
+	return response.(*Response)
 }
 
 // checkRaftLogWritable returns an error if this node cannot write its Raft log. The error wraps

@@ -114,6 +114,10 @@ func (s *nodeService) ListNodes(ctx context.Context, req *pb.ListNodesRequest) (
 	if err != nil {
 		return nil, err
 	}
+	// Only the leader knows the versions.
+	if response := readFromLeader[pb.ListNodesResponse](ctx, s.Server, pb.NodeService_ListNodes_FullMethodName, req); response != nil {
+		return response, nil
+	}
 	raft, response := s.cfg.Membership.Status(), &pb.ListNodesResponse{}
 	for n := range v.Nodes() {
 		response.Nodes = append(response.Nodes, nodePB(v, n, raft))
@@ -131,6 +135,10 @@ func (s *nodeService) GetNode(ctx context.Context, req *pb.GetNodeRequest) (*pb.
 	n, err := findNode(v, req.GetNode())
 	if err != nil {
 		return nil, err
+	}
+	// Only the leader knows the version and the free space.
+	if response := readFromLeader[pb.GetNodeResponse](ctx, s.Server, pb.NodeService_GetNode_FullMethodName, req); response != nil {
+		return response, nil
 	}
 	raft := s.cfg.Membership.Status()
 	response := &pb.GetNodeResponse{Node: nodePB(v, n, raft)}

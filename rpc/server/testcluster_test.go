@@ -331,6 +331,9 @@ func (n *testNode) Status() Status {
 	for id, other := range n.nodes {
 		if !slices.Contains(n.removed, id) {
 			status.Members = append(status.Members, Member{Node: id, Address: other.address, Voter: true, Answers: !slices.Contains(n.unresponsive, id), LastIndex: n.index})
+			if leader == n.id {
+				status.Members[len(status.Members)-1].Version = "v1.2.0"
+			}
 		}
 	}
 	return status

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -358,6 +359,13 @@ func (s *typeService) ListTypes(ctx context.Context, req *pb.ListTypesRequest) (
 			}
 		}
 		slices.SortFunc(response.Types, func(a, b *pb.ShareType) int { return strings.Compare(a.GetName(), b.GetName()) })
+	}
+	switch {
+	case !req.GetIncludeCapacity() || req.GetRead().GetStale():
+	case s.cfg.Leadership.IsLeader(): // Only the leader knows the free space.
+		s.addCapacities(v, callerOf(ctx), response.GetTypes())
+	default:
+		response = cmp.Or(readFromLeader[pb.ListTypesResponse](ctx, s.Server, pb.TypeService_ListTypes_FullMethodName, req), response)
 	}
 	return response, nil
 }

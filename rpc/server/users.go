@@ -101,7 +101,9 @@ func (s *userService) ListUsers(ctx context.Context, req *pb.ListUsersRequest) (
 	}
 	response := &pb.ListUsersResponse{}
 	for u := range v.Users() {
-		response.Users = append(response.Users, userPB(u))
+		user := userPB(u)
+		user.Roles = rightsOf(v, u).grantsPB(u.Name)
+		response.Users = append(response.Users, user)
 	}
 	return response, nil
 }

@@ -22,6 +22,7 @@ var backupView = view[*pb.Backup]{
 		{Header: "TIME", Cell: func(_ formatter, b *pb.Backup) string { return b.GetCreatedAt() }},
 		{Header: "AGE", Cell: func(f formatter, b *pb.Backup) string { return f.formatAge(b.GetCreatedAt()) }},
 		{Header: "SIZE", Cell: func(f formatter, b *pb.Backup) string { return f.formatSize(b.GetSize()) }},
+		{Header: "DATA", Cell: formatBackupData},
 		{Header: "TYPE", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetType() }},
 		{Header: "PROTOCOL", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProtocol() }},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProject() }},
@@ -29,6 +30,18 @@ var backupView = view[*pb.Backup]{
 		{Header: "VERIFIED", Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetVerifiedAt()) }},
 		{Header: "DATA READ", Wide: true, Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetReadAt()) }},
 	},
+}
+
+// formatBackupData formats how much of its share's size a backup uses. Those of volumes record only
+// whether they are empty.
+func formatBackupData(f formatter, b *pb.Backup) string {
+	switch {
+	case b.GetEmpty():
+		return "empty"
+	case b.GetBytes() == 0:
+		return ""
+	}
+	return f.formatSize(b.GetBytes())
 }
 
 // backupName returns the backup's name as commands accept it: SHARE@ID.

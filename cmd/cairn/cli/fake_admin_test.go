@@ -234,8 +234,12 @@ func (srv *fakeServer) CreateType(_ context.Context, in *pb.CreateTypeRequest) (
 	return &pb.CreateTypeResponse{Type: created}, nil
 }
 
-func (srv *fakeServer) ListTypes(context.Context, *pb.ListTypesRequest) (*pb.ListTypesResponse, error) {
-	return &pb.ListTypesResponse{Types: []*pb.ShareType{newTestShareType()}, ProtectingTypes: map[string]string{"webdav": "replicated", "nbd": "mirrored"}}, nil
+func (srv *fakeServer) ListTypes(_ context.Context, in *pb.ListTypesRequest) (*pb.ListTypesResponse, error) {
+	listed := newTestShareType()
+	if in.GetIncludeCapacity() {
+		listed.Capacity = &pb.GetCapacityResponse{Available: 20 << 30, Largest: 10<<30 - 1, Replicas: 1, Protection: "1 replica: the data is lost with its disk"}
+	}
+	return &pb.ListTypesResponse{Types: []*pb.ShareType{listed}, ProtectingTypes: map[string]string{"webdav": "replicated", "nbd": "mirrored"}}, nil
 }
 
 func (srv *fakeServer) GetType(_ context.Context, in *pb.GetTypeRequest) (*pb.GetTypeResponse, error) {
@@ -334,6 +338,7 @@ func (srv *fakeServer) CreateUser(_ context.Context, in *pb.CreateUserRequest) (
 func (srv *fakeServer) ListUsers(context.Context, *pb.ListUsersRequest) (*pb.ListUsersResponse, error) {
 	return &pb.ListUsersResponse{Users: []*pb.User{
 		{Name: "admin", Role: "admin", ExpiresAt: timestampAgo(-365 * 24 * time.Hour)}, {Name: "ann", Role: "member", Project: "team-a", ExpiresAt: timestampAgo(-3 * time.Hour)},
+		{Name: "bob", Roles: []*pb.Grant{{Role: "member", Project: "team-a"}, {Role: "reader", Project: "team-b"}}},
 	}}, nil
 }
 

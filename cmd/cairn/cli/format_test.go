@@ -69,3 +69,11 @@ func TestFormatPoolState(t *testing.T) {
 		}
 	}
 }
+
+func TestFormatRoomRoundsDown(t *testing.T) {
+	for n, want := range map[int64]string{0: "0B", 1023: "1023B", 10 << 30: "10GiB", 10<<30 - 1: "9.99GiB", 1<<30 - 1: "1023.99MiB", 2555 << 20: "2.49GiB"} {
+		if got := (formatter{}).formatRoom(n); got != want {
+			t.Errorf("formatRoom(%d) = %s, want %s", n, got, want)
+		}
+	}
+}

@@ -104,14 +104,18 @@ cairn type create slow --format block --spec total_iops_sec=500 --spec total_byt
 
 func (a *App) newTypeListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
-		use: "list", short: "List the share types", features: withOutput | withStale,
-		long: "List the share types. If cairn type set --default has chosen any, DEFAULT FOR names their projects, or * for all others.",
+		use: "list", short: "List the types, and how much of each still fits", features: withOutput | withStale,
+		long: `List the types. LARGEST is the largest share or volume that can be created now, with the type's default protocol and
+number of replicas. ROOM is the total size of all that still fit. The types use the same pools, and quotas apply too.
+-o wide adds what each type protects from, or why nothing fits.
+
+If cairn type set --default has chosen any types, DEFAULT FOR names their projects, or * for all others.`,
 		run: func(ctx context.Context, r *runner, _ []string) error {
-			resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions(), IncludeBuiltIn: true})
+			resp, err := r.ListTypes(ctx, &pb.ListTypesRequest{Read: r.readOptions(), IncludeBuiltIn: true, IncludeCapacity: true})
 			if err != nil {
 				return err
 			}
-			return r.print(typeView.newListResult(resp.GetTypes(), "no share types"))
+			return r.print(typeViewWithCapacity().newListResult(resp.GetTypes(), "no share types"))
 		},
 	})
 }

@@ -1,8 +1,10 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -15,10 +17,25 @@ var userView = view[*pb.User]{
 	ref: userRef,
 	columns: []Column[*pb.User]{
 		{Header: "NAME", Cell: func(_ formatter, u *pb.User) string { return u.GetName() }},
-		{Header: "ROLE", Cell: func(_ formatter, u *pb.User) string { return u.GetRole() }},
-		{Header: "PROJECT", Cell: func(_ formatter, u *pb.User) string { return u.GetProject() }},
+		{Header: "ROLE", Cell: func(_ formatter, u *pb.User) string { return formatUserRoles(u, u.GetRole(), (*pb.Grant).GetRole) }},
+		{Header: "PROJECT", Cell: func(_ formatter, u *pb.User) string {
+			return formatUserRoles(u, u.GetProject(), (*pb.Grant).GetProject)
+		}},
 		{Header: "EXPIRES", Cell: func(f formatter, u *pb.User) string { return f.formatAge(u.GetExpiresAt()) }},
 	},
+}
+
+// formatUserRoles lists one field of each role. Only lists have all roles, and other responses have
+// that of the certificate.
+func formatUserRoles(u *pb.User, ofCertificate string, field func(*pb.Grant) string) string {
+	switch roles := u.GetRoles(); len(roles) {
+	case 0:
+		return ofCertificate
+	case 1:
+		return field(roles[0])
+	default:
+		return strings.Join(mapToStrings(roles, func(g *pb.Grant) string { return cmp.Or(field(g), "*") }), "\n")
+	}
 }
 
 func userRef(u *pb.User) string { return string(cairn.KindUser) + "/" + u.GetName() }
@@ -124,7 +141,7 @@ func createUser(ctx context.Context, r *runner, u userOptions) (err error) {
 func (a *App) newUserListCmd() *cobra.Command {
 	return a.newCommand(commandSpec{
 		use: "list", short: "List the users", features: withOutput | withStale,
-		long: "List the users with the role of their certificate. cairn user show has all roles of a user, and whether it is disabled.",
+		long: "List the users with their roles. EXPIRES applies to the certificate. cairn user show reports whether a user is disabled.",
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			resp, err := r.ListUsers(ctx, &pb.ListUsersRequest{Read: r.readOptions()})
 			if err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/actors"
+	"github.com/cairn-storage/cairn/cluster/placement"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/admission"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/fsm"
@@ -58,7 +59,7 @@ func (s *protocolSet) addVolumeShareCapabilities(ctx context.Context, row *cairn
 		case machineErr != nil:
 			row.Notes = append(row.Notes, fmt.Sprintf("no synchronous shares over %s: %v", protocol, machineErr))
 		default:
-			row.Capabilities = append(row.Capabilities, protocol.VolumeCapability())
+			placement.AddVolumeShares(row, protocol)
 		}
 	}
 	return nil

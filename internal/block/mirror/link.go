@@ -6,8 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"slices"
+	"syscall"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -73,12 +75,21 @@ type mirrorError string
 
 func (e mirrorError) Error() string { return string(e) }
 
+// connectionError describes a failed read or write. Operators see it in an event, also after every
+// clean restart of the mirror's server.
+func connectionError(err error) error {
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE) {
+		return errors.New("connection lost: its server has closed it, as it does when it stops")
+	}
+	return fmt.Errorf("connection lost: %w", err)
+}
+
 // read returns the mirror's next message, or the failure that the mirror reports.
 func (s *stream) read() (message, error) {
 	m, _, err := readMessage(s.in, nil)
 	switch {
 	case err != nil:
-		return m, fmt.Errorf("connection lost: %w", err)
+		return m, connectionError(err)
 	case m.kind == kindFailure:
 		return m, mirrorError(m.payload)
 	}
@@ -226,7 +237,7 @@ func (l *link) sendQueued(isClaimedByRequest bool) {
 		l.p.outboxes.Put(out)
 		l.p.mu.Lock()
 		if err != nil {
-			l.failLocked(fmt.Errorf("connection lost: %w", err))
+			l.failLocked(connectionError(err))
 		}
 	}
 	if l.isSending = false; l.out != nil {

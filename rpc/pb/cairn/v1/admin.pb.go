@@ -52,6 +52,8 @@ type ShareType struct {
 	Annotations map[string]string `protobuf:"bytes,10,rep,name=annotations,proto3" json:"annotations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
 	// Starts at 1 and increases with every update.
 	Version uint64 `protobuf:"varint,11,opt,name=version,proto3" json:"version,omitempty"`
+	// What new shares of the type would get. Only ListTypes sets it, on request.
+	Capacity *GetCapacityResponse `protobuf:"bytes,14,opt,name=capacity,proto3" json:"capacity,omitempty"`
 	// The backup schedule of the type's shares, unless they or their project have one.
 	BackupSchedule *BackupSchedule `protobuf:"bytes,12,opt,name=backup_schedule,json=backupSchedule,proto3" json:"backup_schedule,omitempty"`
 	// The projects whose new shares of this format get the type if the request names none. "*" stands
@@ -166,6 +168,13 @@ func (x *ShareType) GetVersion() uint64 {
 		return x.Version
 	}
 	return 0
+}
+
+func (x *ShareType) GetCapacity() *GetCapacityResponse {
+	if x != nil {
+		return x.Capacity
+	}
+	return nil
 }
 
 func (x *ShareType) GetBackupSchedule() *BackupSchedule {
@@ -300,8 +309,10 @@ type ListTypesRequest struct {
 	// Include the built-in types that the cluster stores when a share first names them. Until then,
 	// their id is their name.
 	IncludeBuiltIn bool `protobuf:"varint,2,opt,name=include_built_in,json=includeBuiltIn,proto3" json:"include_built_in,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Include the capacity of each type, with its default protocol. A stale read omits it.
+	IncludeCapacity bool `protobuf:"varint,3,opt,name=include_capacity,json=includeCapacity,proto3" json:"include_capacity,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ListTypesRequest) Reset() {
@@ -344,6 +355,13 @@ func (x *ListTypesRequest) GetRead() *Read {
 func (x *ListTypesRequest) GetIncludeBuiltIn() bool {
 	if x != nil {
 		return x.IncludeBuiltIn
+	}
+	return false
+}
+
+func (x *ListTypesRequest) GetIncludeCapacity() bool {
+	if x != nil {
+		return x.IncludeCapacity
 	}
 	return false
 }
@@ -949,7 +967,15 @@ type GetCapacityResponse struct {
 	// Total size of the shares that still fit.
 	Available int64 `protobuf:"varint,1,opt,name=available,proto3" json:"available,omitempty"`
 	// Size of the largest share that fits.
-	Largest       int64 `protobuf:"varint,2,opt,name=largest,proto3" json:"largest,omitempty"`
+	Largest int64 `protobuf:"varint,2,opt,name=largest,proto3" json:"largest,omitempty"`
+	// The protocol that a new share would get.
+	Protocol string `protobuf:"bytes,3,opt,name=protocol,proto3" json:"protocol,omitempty"`
+	// The number of replicas that a new share would get.
+	Replicas int32 `protobuf:"varint,4,opt,name=replicas,proto3" json:"replicas,omitempty"`
+	// One line about the failures that the data of a new share survives.
+	Protection string `protobuf:"bytes,5,opt,name=protection,proto3" json:"protection,omitempty"`
+	// Why no share fits, if largest is 0.
+	Reason        string `protobuf:"bytes,6,opt,name=reason,proto3" json:"reason,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -996,6 +1022,34 @@ func (x *GetCapacityResponse) GetLargest() int64 {
 		return x.Largest
 	}
 	return 0
+}
+
+func (x *GetCapacityResponse) GetProtocol() string {
+	if x != nil {
+		return x.Protocol
+	}
+	return ""
+}
+
+func (x *GetCapacityResponse) GetReplicas() int32 {
+	if x != nil {
+		return x.Replicas
+	}
+	return 0
+}
+
+func (x *GetCapacityResponse) GetProtection() string {
+	if x != nil {
+		return x.Protection
+	}
+	return ""
+}
+
+func (x *GetCapacityResponse) GetReason() string {
+	if x != nil {
+		return x.Reason
+	}
+	return ""
 }
 
 // Quota holds the limits and usage of one project.
@@ -2591,7 +2645,9 @@ type User struct {
 	// The project of a member, or of a reader who is limited to one project.
 	Project string `protobuf:"bytes,3,opt,name=project,proto3" json:"project,omitempty"`
 	// Expiry time (RFC 3339).
-	ExpiresAt     string `protobuf:"bytes,4,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	ExpiresAt string `protobuf:"bytes,4,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
+	// All roles of the user, including that of its certificate. Only ListUsers sets it.
+	Roles         []*Grant `protobuf:"bytes,5,rep,name=roles,proto3" json:"roles,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2652,6 +2708,13 @@ func (x *User) GetExpiresAt() string {
 		return x.ExpiresAt
 	}
 	return ""
+}
+
+func (x *User) GetRoles() []*Grant {
+	if x != nil {
+		return x.Roles
+	}
+	return nil
 }
 
 // CreateUserRequest holds a certificate signing request.
@@ -3632,7 +3695,7 @@ var File_cairn_v1_admin_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\n" +
-	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\"\xed\x04\n" +
+	"\x14cairn/v1/admin.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x17cairn/v1/identity.proto\"\xa8\x05\n" +
 	"\tShareType\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12 \n" +
 	"\vdescription\x18\x02 \x01(\tR\vdescription\x12\x16\n" +
@@ -3646,7 +3709,8 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\bprojects\x18\t \x03(\tR\bprojects\x12F\n" +
 	"\vannotations\x18\n" +
 	" \x03(\v2$.cairn.v1.ShareType.AnnotationsEntryR\vannotations\x12\x18\n" +
-	"\aversion\x18\v \x01(\x04R\aversion\x12A\n" +
+	"\aversion\x18\v \x01(\x04R\aversion\x129\n" +
+	"\bcapacity\x18\x0e \x01(\v2\x1d.cairn.v1.GetCapacityResponseR\bcapacity\x12A\n" +
 	"\x0fbackup_schedule\x18\f \x01(\v2\x18.cairn.v1.BackupScheduleR\x0ebackupSchedule\x12\x1f\n" +
 	"\vdefault_for\x18\r \x03(\tR\n" +
 	"defaultFor\x1a8\n" +
@@ -3663,10 +3727,11 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x04type\x18\x02 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\"S\n" +
 	"\x12CreateTypeResponse\x12'\n" +
 	"\x04type\x18\x01 \x01(\v2\x13.cairn.v1.ShareTypeR\x04type\x12\x14\n" +
-	"\x05notes\x18\x02 \x03(\tR\x05notes\"`\n" +
+	"\x05notes\x18\x02 \x03(\tR\x05notes\"\x8b\x01\n" +
 	"\x10ListTypesRequest\x12\"\n" +
 	"\x04read\x18\x01 \x01(\v2\x0e.cairn.v1.ReadR\x04read\x12(\n" +
-	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\"\x8a\x02\n" +
+	"\x10include_built_in\x18\x02 \x01(\bR\x0eincludeBuiltIn\x12)\n" +
+	"\x10include_capacity\x18\x03 \x01(\bR\x0fincludeCapacity\"\x8a\x02\n" +
 	"\x11ListTypesResponse\x12)\n" +
 	"\x05types\x18\x01 \x03(\v2\x13.cairn.v1.ShareTypeR\x05types\x12)\n" +
 	"\x10served_protocols\x18\x02 \x03(\tR\x0fservedProtocols\x12[\n" +
@@ -3722,10 +3787,16 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x1a\n" +
 	"\bprotocol\x18\x02 \x01(\tR\bprotocol\x12\x12\n" +
 	"\x04zone\x18\x03 \x01(\tR\x04zone\x12\x1a\n" +
-	"\breplicas\x18\x04 \x01(\x05R\breplicas\"M\n" +
+	"\breplicas\x18\x04 \x01(\x05R\breplicas\"\xbd\x01\n" +
 	"\x13GetCapacityResponse\x12\x1c\n" +
 	"\tavailable\x18\x01 \x01(\x03R\tavailable\x12\x18\n" +
-	"\alargest\x18\x02 \x01(\x03R\alargest\"\x91\x03\n" +
+	"\alargest\x18\x02 \x01(\x03R\alargest\x12\x1a\n" +
+	"\bprotocol\x18\x03 \x01(\tR\bprotocol\x12\x1a\n" +
+	"\breplicas\x18\x04 \x01(\x05R\breplicas\x12\x1e\n" +
+	"\n" +
+	"protection\x18\x05 \x01(\tR\n" +
+	"protection\x12\x16\n" +
+	"\x06reason\x18\x06 \x01(\tR\x06reason\"\x91\x03\n" +
 	"\x05Quota\x12\x18\n" +
 	"\aproject\x18\x01 \x01(\tR\aproject\x12)\n" +
 	"\x06limits\x18\x02 \x01(\v2\x11.cairn.v1.AmountsR\x06limits\x12'\n" +
@@ -3850,13 +3921,14 @@ const file_cairn_v1_admin_proto_rawDesc = "" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x0e\n" +
 	"\x02id\x18\x04 \x01(\tR\x02id\"8\n" +
 	"\x12CancelTaskResponse\x12\"\n" +
-	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"g\n" +
+	"\x04task\x18\x01 \x01(\v2\x0e.cairn.v1.TaskR\x04task\"\x8e\x01\n" +
 	"\x04User\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04role\x18\x02 \x01(\tR\x04role\x12\x18\n" +
 	"\aproject\x18\x03 \x01(\tR\aproject\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x04 \x01(\tR\texpiresAt\"\x94\x01\n" +
+	"expires_at\x18\x04 \x01(\tR\texpiresAt\x12%\n" +
+	"\x05roles\x18\x05 \x03(\v2\x0f.cairn.v1.GrantR\x05roles\"\x94\x01\n" +
 	"\x11CreateUserRequest\x12.\n" +
 	"\bmutation\x18\x01 \x01(\v2\x12.cairn.v1.MutationR\bmutation\x12\"\n" +
 	"\x04user\x18\x02 \x01(\v2\x0e.cairn.v1.UserR\x04user\x12\x10\n" +
@@ -4032,109 +4104,112 @@ var file_cairn_v1_admin_proto_goTypes = []any{
 	(*Mutation)(nil),             // 58: cairn.v1.Mutation
 	(*Read)(nil),                 // 59: cairn.v1.Read
 	(*Task)(nil),                 // 60: cairn.v1.Task
+	(*Grant)(nil),                // 61: cairn.v1.Grant
 }
 var file_cairn_v1_admin_proto_depIdxs = []int32{
 	52, // 0: cairn.v1.ShareType.specs:type_name -> cairn.v1.ShareType.SpecsEntry
 	53, // 1: cairn.v1.ShareType.annotations:type_name -> cairn.v1.ShareType.AnnotationsEntry
-	57, // 2: cairn.v1.ShareType.backup_schedule:type_name -> cairn.v1.BackupSchedule
-	58, // 3: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	0,  // 4: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
-	0,  // 5: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
-	59, // 6: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
-	0,  // 7: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
-	54, // 8: cairn.v1.ListTypesResponse.protecting_types:type_name -> cairn.v1.ListTypesResponse.ProtectingTypesEntry
-	59, // 9: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
-	0,  // 10: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
-	58, // 11: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	55, // 12: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
-	56, // 13: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
-	57, // 14: cairn.v1.UpdateTypeRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
-	0,  // 15: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
-	58, // 16: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
-	21, // 17: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
-	21, // 18: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
-	20, // 19: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
-	21, // 20: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
-	19, // 21: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
-	19, // 22: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
-	14, // 23: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
-	59, // 24: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
-	14, // 25: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
-	58, // 26: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
-	14, // 27: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
-	14, // 28: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
-	59, // 29: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
-	13, // 30: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	58, // 31: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
-	13, // 32: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
-	59, // 33: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
-	13, // 34: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
-	59, // 35: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
-	60, // 36: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
-	59, // 37: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
-	60, // 38: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
-	60, // 39: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
-	58, // 40: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
-	60, // 41: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
-	58, // 42: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
-	36, // 43: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
-	36, // 44: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
-	59, // 45: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
-	36, // 46: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
-	58, // 47: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
-	58, // 48: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
-	59, // 49: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
-	47, // 50: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
-	47, // 51: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
-	1,  // 52: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
-	3,  // 53: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
-	5,  // 54: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
-	7,  // 55: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
-	9,  // 56: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
-	22, // 57: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
-	24, // 58: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
-	26, // 59: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
-	15, // 60: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
-	17, // 61: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
-	11, // 62: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
-	28, // 63: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
-	30, // 64: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
-	32, // 65: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
-	34, // 66: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
-	37, // 67: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
-	39, // 68: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
-	41, // 69: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
-	45, // 70: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
-	43, // 71: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
-	48, // 72: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
-	50, // 73: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
-	2,  // 74: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
-	4,  // 75: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
-	6,  // 76: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
-	8,  // 77: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
-	10, // 78: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
-	23, // 79: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
-	25, // 80: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
-	27, // 81: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
-	16, // 82: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
-	18, // 83: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
-	12, // 84: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
-	29, // 85: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
-	31, // 86: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
-	33, // 87: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
-	35, // 88: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
-	38, // 89: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
-	40, // 90: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
-	42, // 91: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
-	46, // 92: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
-	44, // 93: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
-	49, // 94: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
-	51, // 95: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
-	74, // [74:96] is the sub-list for method output_type
-	52, // [52:74] is the sub-list for method input_type
-	52, // [52:52] is the sub-list for extension type_name
-	52, // [52:52] is the sub-list for extension extendee
-	0,  // [0:52] is the sub-list for field type_name
+	12, // 2: cairn.v1.ShareType.capacity:type_name -> cairn.v1.GetCapacityResponse
+	57, // 3: cairn.v1.ShareType.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	58, // 4: cairn.v1.CreateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	0,  // 5: cairn.v1.CreateTypeRequest.type:type_name -> cairn.v1.ShareType
+	0,  // 6: cairn.v1.CreateTypeResponse.type:type_name -> cairn.v1.ShareType
+	59, // 7: cairn.v1.ListTypesRequest.read:type_name -> cairn.v1.Read
+	0,  // 8: cairn.v1.ListTypesResponse.types:type_name -> cairn.v1.ShareType
+	54, // 9: cairn.v1.ListTypesResponse.protecting_types:type_name -> cairn.v1.ListTypesResponse.ProtectingTypesEntry
+	59, // 10: cairn.v1.GetTypeRequest.read:type_name -> cairn.v1.Read
+	0,  // 11: cairn.v1.GetTypeResponse.type:type_name -> cairn.v1.ShareType
+	58, // 12: cairn.v1.UpdateTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	55, // 13: cairn.v1.UpdateTypeRequest.set_specs:type_name -> cairn.v1.UpdateTypeRequest.SetSpecsEntry
+	56, // 14: cairn.v1.UpdateTypeRequest.set_annotations:type_name -> cairn.v1.UpdateTypeRequest.SetAnnotationsEntry
+	57, // 15: cairn.v1.UpdateTypeRequest.backup_schedule:type_name -> cairn.v1.BackupSchedule
+	0,  // 16: cairn.v1.UpdateTypeResponse.type:type_name -> cairn.v1.ShareType
+	58, // 17: cairn.v1.DeleteTypeRequest.mutation:type_name -> cairn.v1.Mutation
+	21, // 18: cairn.v1.Quota.limits:type_name -> cairn.v1.Amounts
+	21, // 19: cairn.v1.Quota.usage:type_name -> cairn.v1.Amounts
+	20, // 20: cairn.v1.Quota.volume_limits:type_name -> cairn.v1.VolumeLimits
+	21, // 21: cairn.v1.Quota.volume_usage:type_name -> cairn.v1.Amounts
+	19, // 22: cairn.v1.Quota.footprint_limits:type_name -> cairn.v1.Footprint
+	19, // 23: cairn.v1.Quota.footprint:type_name -> cairn.v1.Footprint
+	14, // 24: cairn.v1.Quota.scoped_limits:type_name -> cairn.v1.Limit
+	59, // 25: cairn.v1.ListLimitsRequest.read:type_name -> cairn.v1.Read
+	14, // 26: cairn.v1.ListLimitsResponse.limits:type_name -> cairn.v1.Limit
+	58, // 27: cairn.v1.SetLimitsRequest.mutation:type_name -> cairn.v1.Mutation
+	14, // 28: cairn.v1.SetLimitsRequest.limits:type_name -> cairn.v1.Limit
+	14, // 29: cairn.v1.SetLimitsResponse.limits:type_name -> cairn.v1.Limit
+	59, // 30: cairn.v1.GetQuotaRequest.read:type_name -> cairn.v1.Read
+	13, // 31: cairn.v1.GetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	58, // 32: cairn.v1.SetQuotaRequest.mutation:type_name -> cairn.v1.Mutation
+	13, // 33: cairn.v1.SetQuotaResponse.quota:type_name -> cairn.v1.Quota
+	59, // 34: cairn.v1.ListQuotasRequest.read:type_name -> cairn.v1.Read
+	13, // 35: cairn.v1.ListQuotasResponse.quotas:type_name -> cairn.v1.Quota
+	59, // 36: cairn.v1.ListTasksRequest.read:type_name -> cairn.v1.Read
+	60, // 37: cairn.v1.ListTasksResponse.tasks:type_name -> cairn.v1.Task
+	59, // 38: cairn.v1.GetTaskRequest.read:type_name -> cairn.v1.Read
+	60, // 39: cairn.v1.GetTaskResponse.task:type_name -> cairn.v1.Task
+	60, // 40: cairn.v1.WaitTaskResponse.task:type_name -> cairn.v1.Task
+	58, // 41: cairn.v1.CancelTaskRequest.mutation:type_name -> cairn.v1.Mutation
+	60, // 42: cairn.v1.CancelTaskResponse.task:type_name -> cairn.v1.Task
+	61, // 43: cairn.v1.User.roles:type_name -> cairn.v1.Grant
+	58, // 44: cairn.v1.CreateUserRequest.mutation:type_name -> cairn.v1.Mutation
+	36, // 45: cairn.v1.CreateUserRequest.user:type_name -> cairn.v1.User
+	36, // 46: cairn.v1.CreateUserResponse.user:type_name -> cairn.v1.User
+	59, // 47: cairn.v1.ListUsersRequest.read:type_name -> cairn.v1.Read
+	36, // 48: cairn.v1.ListUsersResponse.users:type_name -> cairn.v1.User
+	58, // 49: cairn.v1.DeleteUserRequest.mutation:type_name -> cairn.v1.Mutation
+	58, // 50: cairn.v1.RefreshUserRequest.mutation:type_name -> cairn.v1.Mutation
+	59, // 51: cairn.v1.ListEventsRequest.read:type_name -> cairn.v1.Read
+	47, // 52: cairn.v1.ListEventsResponse.events:type_name -> cairn.v1.Event
+	47, // 53: cairn.v1.FollowEventsResponse.event:type_name -> cairn.v1.Event
+	1,  // 54: cairn.v1.TypeService.CreateType:input_type -> cairn.v1.CreateTypeRequest
+	3,  // 55: cairn.v1.TypeService.ListTypes:input_type -> cairn.v1.ListTypesRequest
+	5,  // 56: cairn.v1.TypeService.GetType:input_type -> cairn.v1.GetTypeRequest
+	7,  // 57: cairn.v1.TypeService.UpdateType:input_type -> cairn.v1.UpdateTypeRequest
+	9,  // 58: cairn.v1.TypeService.DeleteType:input_type -> cairn.v1.DeleteTypeRequest
+	22, // 59: cairn.v1.QuotaService.GetQuota:input_type -> cairn.v1.GetQuotaRequest
+	24, // 60: cairn.v1.QuotaService.SetQuota:input_type -> cairn.v1.SetQuotaRequest
+	26, // 61: cairn.v1.QuotaService.ListQuotas:input_type -> cairn.v1.ListQuotasRequest
+	15, // 62: cairn.v1.QuotaService.ListLimits:input_type -> cairn.v1.ListLimitsRequest
+	17, // 63: cairn.v1.QuotaService.SetLimits:input_type -> cairn.v1.SetLimitsRequest
+	11, // 64: cairn.v1.QuotaService.GetCapacity:input_type -> cairn.v1.GetCapacityRequest
+	28, // 65: cairn.v1.TaskService.ListTasks:input_type -> cairn.v1.ListTasksRequest
+	30, // 66: cairn.v1.TaskService.GetTask:input_type -> cairn.v1.GetTaskRequest
+	32, // 67: cairn.v1.TaskService.WaitTask:input_type -> cairn.v1.WaitTaskRequest
+	34, // 68: cairn.v1.TaskService.CancelTask:input_type -> cairn.v1.CancelTaskRequest
+	37, // 69: cairn.v1.UserService.CreateUser:input_type -> cairn.v1.CreateUserRequest
+	39, // 70: cairn.v1.UserService.ListUsers:input_type -> cairn.v1.ListUsersRequest
+	41, // 71: cairn.v1.UserService.DeleteUser:input_type -> cairn.v1.DeleteUserRequest
+	45, // 72: cairn.v1.UserService.CreateLogin:input_type -> cairn.v1.CreateLoginRequest
+	43, // 73: cairn.v1.UserService.RefreshUser:input_type -> cairn.v1.RefreshUserRequest
+	48, // 74: cairn.v1.EventService.ListEvents:input_type -> cairn.v1.ListEventsRequest
+	50, // 75: cairn.v1.EventService.FollowEvents:input_type -> cairn.v1.FollowEventsRequest
+	2,  // 76: cairn.v1.TypeService.CreateType:output_type -> cairn.v1.CreateTypeResponse
+	4,  // 77: cairn.v1.TypeService.ListTypes:output_type -> cairn.v1.ListTypesResponse
+	6,  // 78: cairn.v1.TypeService.GetType:output_type -> cairn.v1.GetTypeResponse
+	8,  // 79: cairn.v1.TypeService.UpdateType:output_type -> cairn.v1.UpdateTypeResponse
+	10, // 80: cairn.v1.TypeService.DeleteType:output_type -> cairn.v1.DeleteTypeResponse
+	23, // 81: cairn.v1.QuotaService.GetQuota:output_type -> cairn.v1.GetQuotaResponse
+	25, // 82: cairn.v1.QuotaService.SetQuota:output_type -> cairn.v1.SetQuotaResponse
+	27, // 83: cairn.v1.QuotaService.ListQuotas:output_type -> cairn.v1.ListQuotasResponse
+	16, // 84: cairn.v1.QuotaService.ListLimits:output_type -> cairn.v1.ListLimitsResponse
+	18, // 85: cairn.v1.QuotaService.SetLimits:output_type -> cairn.v1.SetLimitsResponse
+	12, // 86: cairn.v1.QuotaService.GetCapacity:output_type -> cairn.v1.GetCapacityResponse
+	29, // 87: cairn.v1.TaskService.ListTasks:output_type -> cairn.v1.ListTasksResponse
+	31, // 88: cairn.v1.TaskService.GetTask:output_type -> cairn.v1.GetTaskResponse
+	33, // 89: cairn.v1.TaskService.WaitTask:output_type -> cairn.v1.WaitTaskResponse
+	35, // 90: cairn.v1.TaskService.CancelTask:output_type -> cairn.v1.CancelTaskResponse
+	38, // 91: cairn.v1.UserService.CreateUser:output_type -> cairn.v1.CreateUserResponse
+	40, // 92: cairn.v1.UserService.ListUsers:output_type -> cairn.v1.ListUsersResponse
+	42, // 93: cairn.v1.UserService.DeleteUser:output_type -> cairn.v1.DeleteUserResponse
+	46, // 94: cairn.v1.UserService.CreateLogin:output_type -> cairn.v1.CreateLoginResponse
+	44, // 95: cairn.v1.UserService.RefreshUser:output_type -> cairn.v1.RefreshUserResponse
+	49, // 96: cairn.v1.EventService.ListEvents:output_type -> cairn.v1.ListEventsResponse
+	51, // 97: cairn.v1.EventService.FollowEvents:output_type -> cairn.v1.FollowEventsResponse
+	76, // [76:98] is the sub-list for method output_type
+	54, // [54:76] is the sub-list for method input_type
+	54, // [54:54] is the sub-list for extension type_name
+	54, // [54:54] is the sub-list for extension extendee
+	0,  // [0:54] is the sub-list for field type_name
 }
 
 func init() { file_cairn_v1_admin_proto_init() }
@@ -4143,6 +4218,7 @@ func file_cairn_v1_admin_proto_init() {
 		return
 	}
 	file_cairn_v1_common_proto_init()
+	file_cairn_v1_identity_proto_init()
 	file_cairn_v1_admin_proto_msgTypes[0].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[7].OneofWrappers = []any{}
 	file_cairn_v1_admin_proto_msgTypes[20].OneofWrappers = []any{}

@@ -69,7 +69,9 @@ type Backup struct {
 	// True if the share was encrypted. The backup needs only the password of its repository.
 	Encrypted bool `protobuf:"varint,30,opt,name=encrypted,proto3" json:"encrypted,omitempty"`
 	// Describes the files that could not be saved. It is empty if the backup is complete.
-	Omitted       string `protobuf:"bytes,20,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	Omitted string `protobuf:"bytes,20,opt,name=omitted,proto3" json:"omitted,omitempty"`
+	// True if the share is known to have had no data.
+	Empty         bool `protobuf:"varint,21,opt,name=empty,proto3" json:"empty,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -249,6 +251,13 @@ func (x *Backup) GetOmitted() string {
 		return x.Omitted
 	}
 	return ""
+}
+
+func (x *Backup) GetEmpty() bool {
+	if x != nil {
+		return x.Empty
+	}
+	return false
 }
 
 // VerifyRepositoryRequest names a repository.
@@ -2027,7 +2036,7 @@ var File_cairn_v1_backup_proto protoreflect.FileDescriptor
 
 const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\n" +
-	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\x89\x05\n" +
+	"\x15cairn/v1/backup.proto\x12\bcairn.v1\x1a\x15cairn/v1/common.proto\x1a\x14cairn/v1/share.proto\x1a\x17cairn/v1/snapshot.proto\"\x9f\x05\n" +
 	"\x06Backup\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1e\n" +
 	"\n" +
@@ -2056,7 +2065,8 @@ const file_cairn_v1_backup_proto_rawDesc = "" +
 	"\vsmb_options\x18\x13 \x03(\v2 .cairn.v1.Backup.SmbOptionsEntryR\n" +
 	"smbOptions\x12\x1c\n" +
 	"\tencrypted\x18\x1e \x01(\bR\tencrypted\x12\x18\n" +
-	"\aomitted\x18\x14 \x01(\tR\aomitted\x1a=\n" +
+	"\aomitted\x18\x14 \x01(\tR\aomitted\x12\x14\n" +
+	"\x05empty\x18\x15 \x01(\bR\x05empty\x1a=\n" +
 	"\x0fSmbOptionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xa7\x01\n" +
