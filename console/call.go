@@ -33,6 +33,7 @@ const (
 var actionMethods = []string{
 	pb.AccessService_AllowAccess_FullMethodName,
 	pb.AccessService_DenyAccess_FullMethodName,
+	pb.AccessService_ResetPassword_FullMethodName,
 	pb.AccountService_AssignRole_FullMethodName,
 	pb.AccountService_CreateAccount_FullMethodName,
 	pb.AccountService_SetPassword_FullMethodName,
@@ -62,15 +63,19 @@ var actionMethods = []string{
 	pb.NetworkService_DeleteShareNetwork_FullMethodName,
 	pb.NetworkService_ListShareNetworks_FullMethodName,
 	pb.NetworkService_UpdateShareNetwork_FullMethodName,
+	pb.NodeService_CreateNodeToken_FullMethodName,
 	pb.NodeService_DrainNode_FullMethodName,
 	pb.NodeService_ListNodes_FullMethodName,
+	pb.NodeService_RemoveNode_FullMethodName,
 	pb.PoolService_AddPool_FullMethodName,
 	pb.PoolService_FreezePool_FullMethodName,
 	pb.PoolService_RemovePool_FullMethodName,
+	pb.PoolService_ReplacePool_FullMethodName,
 	pb.ProjectService_CreateProject_FullMethodName,
 	pb.ProjectService_DeleteProject_FullMethodName,
 	pb.ProjectService_ListProjects_FullMethodName,
 	pb.ProjectService_UpdateProject_FullMethodName,
+	pb.QuotaService_GetCapacity_FullMethodName,
 	pb.QuotaService_SetQuota_FullMethodName,
 	pb.ReplicaService_AddReplica_FullMethodName,
 	pb.ReplicaService_PromoteShare_FullMethodName,
@@ -141,7 +146,8 @@ func timeoutFor(method string) time.Duration {
 	switch method {
 	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupFiles_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
 		pb.BackupService_ListBackups_FullMethodName, pb.BackupService_RestoreBackup_FullMethodName,
-		pb.AlertService_TestAlert_FullMethodName, pb.PoolService_AddPool_FullMethodName, pb.SettingService_AddRepository_FullMethodName:
+		pb.AlertService_TestAlert_FullMethodName, pb.PoolService_AddPool_FullMethodName, pb.PoolService_ReplacePool_FullMethodName,
+		pb.SettingService_AddRepository_FullMethodName:
 		return slowActionTimeout
 	}
 	return actionTimeout

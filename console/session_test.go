@@ -50,7 +50,7 @@ func TestCallRequiresSessionAndAllowedMethod(t *testing.T) {
 		"not logged in":      {good, "same-origin", "", http.StatusUnauthorized},
 		"cross-site request": {good, "cross-site", value, http.StatusForbidden},
 		"same-site request":  {good, "same-site", value, http.StatusForbidden},
-		"method not allowed": {`{"call":"NodeService/RemoveNode"}`, "same-origin", value, http.StatusBadRequest},
+		"method not allowed": {`{"call":"ClusterService/TransferLeadership"}`, "same-origin", value, http.StatusBadRequest},
 		"peer service":       {`{"call":"../cairn.peer.v1.LeaseService/Renew"}`, "same-origin", value, http.StatusBadRequest},
 		"unknown field":      {`{"call":"NodeService/DrainNode","request":{"knot":"n1"}}`, "same-origin", value, http.StatusBadRequest},
 		"invalid JSON":       {"node=n1", "same-origin", value, http.StatusBadRequest},

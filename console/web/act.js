@@ -2,7 +2,7 @@
 // confirmation as the CLI.
 
 import { renderCommand } from './command.js';
-import { announce, h } from './dom.js';
+import { announce, h, updateChildren } from './dom.js';
 import { formatError, pluralize } from './format.js';
 
 /** @typedef {import('./login.js').Session} Session */
@@ -35,10 +35,12 @@ export const hasRole = (session, minRole, project) => userRoles(session, project
  * @property {(on: any, values: any, session: Session) => string[]} [cliArgs] absent if the CLI has no such command
  * @property {(on: any, session: Session) => any[] | Promise<any[]>} [fields]
  * @property {string} [about]
+ * @property {(on: any) => Promise<any>} [prepare] what the user must read first; if it throws, the dialog shows only that
+ * @property {(on: any, values: any) => Promise<any>} [describe] what the dialog shows about the current input
  * @property {(on: any) => string} [risk] what the user has to confirm
  * @property {boolean} [warnsFirst] whether the dialog shows the notes of a dry run unasked
  * @property {(answer: any, values: any, on: any) => any} [preview] adds to the result of a dry run
- * @property {(answer: any, on: any) => any} [after] what the dialog shows instead of closing
+ * @property {(answer: any, on: any, values: any) => any} [after] what the dialog shows instead of closing
  * @property {string} [name] set by defineActions
  */
 
@@ -72,8 +74,21 @@ export async function callAPI(call, request, signal = null) {
   return answer;
 }
 
-/** @param {{name: string, label: string, value?: string, options?: string[][], type?: string, hint?: string, required?: boolean}} spec */
+/**
+ * @typedef {object} Field
+ * @property {string} name
+ * @property {string} label
+ * @property {string} [value]
+ * @property {string[][]} [options]
+ * @property {string} [type]
+ * @property {string} [hint]
+ * @property {boolean} [required]
+ * @property {(values: any) => string} [suggest] its value for those of the other fields, until the user edits it
+ */
+
+/** @param {Field} spec */
 function renderField({ name, label, value = '', options, type = 'text', hint, ...more }) {
+  delete more.suggest; // the others are attributes
   const input = options
     ? h('select', { name, ...more }, options.map(([key, text]) => h('option', { value: key, selected: key === value }, text)))
     : type === 'textarea' ? h('textarea', { name, rows: 6, spellcheck: 'false', ...more }, value)
@@ -86,12 +101,12 @@ const fieldValue = input => (input.type === 'checkbox' ? input.checked : input.t
 
 const renderProblem = message => h('p', { class: 'fault', role: 'alert' }, formatError(message));
 
-const renderNotes = ({ notes = [] }) => notes.map(note => h('p', { class: 'notice' }, note));
+export const renderNotes = ({ notes = [] }) => notes.map(note => h('p', { class: 'notice' }, note));
 
 // openActionDialog shows an action's dialog, and runs the action when the user confirms. For a list
 // of targets it makes one call for each; a retry skips those that have succeeded.
 export async function openActionDialog(action, on, session) {
-  let pending = [on].flat(), fields;
+  let pending = [on].flat(), fields, preface;
   const [first] = pending, title = titleOf(action, on), close = h('button', { type: 'button' }, 'Cancel');
   const form = h('form', { method: 'dialog' }, h('h2', {}, title)), dialog = h('dialog', { 'aria-label': title }, form);
   close.addEventListener('click', () => dialog.close());
@@ -103,6 +118,7 @@ export async function openActionDialog(action, on, session) {
     dialog.showModal();
   };
   try {
+    preface = await action.prepare?.(first);
     fields = (await action.fields?.(first, session) ?? []).filter(Boolean);
   } catch (error) {
     return show(renderProblem(error.message), h('div', { class: 'buttons' }, close));
@@ -130,6 +146,14 @@ export async function openActionDialog(action, on, session) {
     const args = action.cliArgs?.(target, values(), session);
     return args ? [renderCommand(...args)] : [];
   }));
+  const description = h('div', { class: 'description', 'aria-live': 'polite' }), edited = new Set();
+  let described = 0; // counts the inputs, so that a late description replaces no newer one
+  const followInput = async () => {
+    for (const { name, suggest } of fields) if (suggest && !edited.has(name)) inputs().find(one => one.name === name).value = suggest(values());
+    updateCommand();
+    const count = ++described, lines = await action.describe?.(first, values());
+    if (count === described) updateChildren(description, lines);
+  };
   // send returns the response for the first target, or null if a call has failed.
   const send = async dryRun => {
     if (dryRun ? inputs().some(one => one.name !== 'sure' && !one.reportValidity()) : !form.reportValidity()) return null;
@@ -156,7 +180,8 @@ export async function openActionDialog(action, on, session) {
     const isConfirmation = /** @type {HTMLInputElement} */ (event.target).name === 'sure';
     if (isConfirmation && action.warnsFirst) return; // the warnings stay
     if (!isConfirmation) token = crypto.randomUUID(); // confirming keeps the token, so a revert whose response was lost is not repeated
-    updateCommand();
+    edited.add(/** @type {HTMLInputElement} */ (event.target).name);
+    followInput();
     showOutcome();
     warn();
   });
@@ -165,7 +190,7 @@ export async function openActionDialog(action, on, session) {
     const answer = await send(false);
     if (!answer) return;
     document.dispatchEvent(new Event(changeEvent));
-    const last = [action.after?.(answer, first), renderNotes(answer)].flat(2).filter(Boolean);
+    const last = [action.after?.(answer, first, values()), renderNotes(answer)].flat(2).filter(Boolean);
     if (!last.length) {
       dialog.close();
       return announce(`${title}: accepted`);
@@ -181,9 +206,8 @@ export async function openActionDialog(action, on, session) {
     const answer = await send(true);
     if (answer) showOutcome(h('p', { class: 'notice' }, 'This would work. Nothing was changed.'), renderNotes(answer), await action.preview?.(answer, values(), first));
   });
-  show(action.about && h('p', {}, action.about), fields.map(renderField),
+  show(action.about && h('p', {}, action.about), preface, fields.map(renderField), action.describe && description,
     risk && renderField({ name: 'sure', type: 'checkbox', label: `${risk}. Continue.`, required: true }),
     words, outcome, h('div', { class: 'buttons' }, close, dry, go));
-  updateCommand();
-  await warn();
+  if (dialog.open) await Promise.all([followInput(), warn()]);
 }

@@ -1,13 +1,14 @@
-// The actions on shares, volumes, their replicas and snapshots, and on pools and nodes.
+// The actions on shares, volumes, their replicas and snapshots.
 
 import { callAPI, defineActions, hasRole } from './act.js';
+import { describeNewShare, proposeType } from './capacity.js';
 import { bareName, flag, kindName, listedProject, projectFlag, renderCopyable, shareArg } from './command.js';
 import { loginOf, renderConnection } from './connect.js';
 import { h } from './dom.js';
 import { nameField, networkField, projectField, sizeFields, sizeInBytes, units } from './fields.js';
 import { formatSize } from './format.js';
 import { lockAction } from './locks.js';
-import { protocolOptions, typeOptions } from './lookup.js';
+import { callOrThrow, protocolOptions, typeOptions } from './lookup.js';
 
 // The tasks that can be cancelled; see docs/tasks.md.
 export const cancellableTasks = [
@@ -16,8 +17,8 @@ export const cancellableTasks = [
 ];
 
 // renderPlacement shows the result of `cairn placement explain`, best pool first.
-async function renderPlacement(_, values, on) {
-  const { answer } = await callAPI('ClusterService/ExplainPlacement', { size: sizeInBytes(values), protocol: values.protocol, type: values.type || (on.noun === 'volume' ? 'volume' : '') });
+async function renderPlacement(_, values) {
+  const { answer } = await callAPI('ClusterService/ExplainPlacement', { size: sizeInBytes(values), protocol: values.protocol, type: values.type });
   return answer && h('table', {}, h('caption', { class: 'unseen' }, 'Pools'),
     h('thead', {}, h('tr', {}, ['Pool', 'Fits', 'Score', 'Why'].map(name => h('th', { scope: 'col' }, name)))),
     h('tbody', {}, (answer.verdicts ?? []).slice(0, 20).map(one => h('tr', {},
@@ -25,17 +26,19 @@ async function renderPlacement(_, values, on) {
       h('td', {}, one.reason || one.note || (one.pool === answer.chosen ? 'best pool' : ''))))));
 }
 
+const renderPassword = (login, password) => [h('p', {}, `The password of ${login}. It is shown only once:`), renderCopyable(password, 'the password')];
+
 export const actions = defineActions('share', {
   create: {
     minRole: 'member', label: 'Create', call: 'ShareService/CreateShare',
     title: on => `Create a ${on.noun}`,
     async fields(on, session) {
-      const [types, protocols, project, network] = await Promise.all([
-        typeOptions(on.noun), protocolOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
+      const [list, types, protocols, project, network] = await Promise.all([
+        callOrThrow('TypeService/ListTypes', { includeBuiltIn: true }), typeOptions(on.noun), protocolOptions(on.noun), projectField(session), on.noun === 'share' && networkField(listedProject(session))]);
       return [
         nameField('Name'), ...sizeFields(10 * units.GiB),
-        { name: 'protocol', label: 'Protocol', options: [['', 'the cluster’s default'], ...protocols], hint: on.noun === 'share' ? 'synchronous types, such as mirrored-share, need nfs or smb' : undefined },
-        { name: 'type', label: 'Type', options: [['', 'the cluster’s default'], ...types] },
+        { name: 'protocol', label: 'Protocol', options: [['', 'the default of the type'], ...protocols], hint: on.noun === 'share' ? 'synchronous types, such as mirrored-share, need nfs or smb' : undefined },
+        { name: 'type', label: 'Type', options: types, suggest: values => proposeType(list, on.noun, { project: session.project || 'default', ...values }) },
         { name: 'replicas', label: 'Replicas', type: 'number', min: 1, max: 9, hint: 'empty: as many as the type specifies' },
         project,
         network,
@@ -47,6 +50,7 @@ export const actions = defineActions('share', {
     cliArgs: (on, { name, amount, unit, protocol, type, replicas, project, network }, session) => [
       on.noun, 'create', name || 'NAME', '--size', `${amount}${unit}`, ...flag('--proto', protocol), ...flag('--type', type), ...flag('--replicas', replicas),
       ...flag('--network', network), ...projectFlag(session, project)],
+    describe: describeNewShare,
     preview: renderPlacement,
   },
   clone: {
@@ -159,20 +163,6 @@ export const actions = defineActions('share', {
     request: on => ({ snapshot: on.snapshotID }),
     cliArgs: on => ['snapshot', 'delete', shareArg(on), on.snapshot, ...on.flags],
   },
-  freeze: {
-    minRole: 'operator', label: 'Freeze', call: 'PoolService/FreezePool',
-    title: on => `Freeze pool ${on.pool}`,
-    about: 'The pool gets no new replicas. Its shares and volumes keep working.',
-    request: on => ({ pool: on.pool }),
-    cliArgs: on => ['pool', 'freeze', on.pool],
-  },
-  thaw: {
-    minRole: 'operator', label: 'Thaw', call: 'PoolService/FreezePool',
-    title: on => `Thaw pool ${on.pool}`,
-    about: 'The pool gets new replicas again.',
-    request: on => ({ pool: on.pool, thaw: true }),
-    cliArgs: on => ['pool', 'thaw', on.pool],
-  },
   scrub: {
     minRole: 'member', label: 'Scrub', call: 'VolumeService/ScrubVolume',
     title: on => `Scrub ${on.name}`,
@@ -232,9 +222,18 @@ export const actions = defineActions('share', {
     request: (on, { kind, who, level }) => ({ target: { share: on.id }, kind, who, level }),
     cliArgs: (on, { kind, who, level }) => ['access', 'allow', bareName(on), kind, who || 'WHO', level, ...on.flags],
     after: ({ rule, password }, on) => rule.kind === 'user' && [
-      password ? [h('p', {}, `The password of ${loginOf(rule)}. It is shown only once:`), renderCopyable(password.password, 'the password')]
+      password ? renderPassword(loginOf(rule), password.password)
         : h('p', {}, rule.account ? `${loginOf(rule)} logs in with the password of the user ${rule.account}.` : `${loginOf(rule)} keeps its password.`),
       on.locations && renderConnection({ ...on, name: bareName(on) }, [rule])].flat(),
+  },
+  setPassword: {
+    minRole: 'member', label: 'Set the password', call: 'AccessService/ResetPassword',
+    title: on => `Set the password of ${on.who} for ${on.name}`,
+    about: 'The old password stops working. Over SMB, the password applies to all shares of the project, and the user’s sessions are closed.',
+    fields: () => [{ name: 'password', type: 'password', label: 'New password', autocomplete: 'new-password', minlength: 12, hint: 'empty: the cluster generates one', autofocus: true }],
+    request: (on, { password }) => ({ target: { share: on.id }, user: on.who, password }),
+    cliArgs: (on, { password }) => ['access', 'reset-password', bareName(on), on.who, ...flag('--password', Boolean(password)), ...on.flags],
+    after: ({ password }, _, values) => password.password !== values.password && renderPassword(password.who, password.password),
   },
   deny: {
     minRole: 'member', label: 'Deny', call: 'AccessService/DenyAccess',
@@ -242,25 +241,4 @@ export const actions = defineActions('share', {
     request: on => ({ target: { share: on.id }, rule: on.rule }),
     cliArgs: on => ['access', 'deny', bareName(on), on.kind, on.who, ...on.flags],
   },
-  drain: {
-    minRole: 'operator', label: 'Drain', call: 'NodeService/DrainNode', warnsFirst: true,
-    title: on => `Drain node ${on.node}`,
-    about: 'Other nodes take over its shares and volumes. The node gets no new replicas.',
-    request: on => ({ node: on.node }),
-    cliArgs: on => ['node', 'drain', on.node],
-    preview: renderUnmovable,
-    after: answer => renderUnmovable(answer),
-  },
-  undrain: {
-    minRole: 'operator', label: 'Stop draining', call: 'NodeService/DrainNode',
-    title: on => `Stop draining node ${on.node}`,
-    about: 'The node gets new replicas again.',
-    request: on => ({ node: on.node, undo: true }),
-    cliArgs: on => ['node', 'drain', on.node, '--undo'],
-  },
 });
-
-// renderUnmovable lists the replicas that cannot leave a draining node yet.
-function renderUnmovable({ staying: left = [] }) {
-  return left.length > 0 && h('div', { class: 'fault' }, h('p', {}, 'These stay on the node until another pool can take them:'), h('ul', {}, left.slice(0, 20).map(line => h('li', {}, line))));
-}

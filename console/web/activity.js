@@ -1,9 +1,9 @@
-// Capacity and I/O: the current figures, and the busiest and the fullest shares and volumes.
+// I/O: the current figures, and the busiest and the fullest shares and volumes.
 
 import { renderCommand } from './command.js';
 import { h } from './dom.js';
-import { formatLatency, formatOperations, formatSize, formatThroughput, percent } from './format.js';
-import { renderHeading, renderTable, renderUsage, usageBar } from './parts.js';
+import { formatLatency, formatOperations, formatSize, formatThroughput } from './format.js';
+import { renderHeading, renderTable, renderUsage } from './parts.js';
 
 /** @typedef {{readOps?: number, writeOps?: number, readBytes?: number, writeBytes?: number, latencySeconds?: number}} Rates */
 /** @typedef {{id: string, name: string, project: string, rates?: Rates, usedBytes?: string, size: string}} ShareActivity */
@@ -15,16 +15,6 @@ const operations = ({ readOps = 0, writeOps = 0 }) => readOps + writeOps;
 const throughput = ({ readBytes = 0, writeBytes = 0 }) => readBytes + writeBytes;
 
 export const renderTile = (name, value, ...details) => h('div', { class: 'tile' }, h('p', { class: 'small' }, name), h('p', { class: 'figure' }, value), h('p', { class: 'small' }, details));
-
-/** @param {{total?: string, free?: string}[]} pools */
-export function renderCapacityTile(pools) {
-  const known = pools.filter(pool => Number(pool.total ?? 0) > 0 && Number(pool.free ?? 0) >= 0);
-  if (!known.length) return renderTile('Capacity', 'unknown');
-  const sum = field => known.reduce((all, pool) => all + Number(pool[field] ?? 0), 0);
-  const total = sum('total'), free = sum('free'), used = percent(total - free, total);
-  return renderTile('Capacity', `${formatSize(free)} free`, usageBar(`${Math.round(used)} % used`, ['used', used]),
-    `${formatSize(total - free)} of ${formatSize(total)} used`, known.length < pools.length && ` in ${known.length} of ${pools.length} pools`);
-}
 
 /** @param {?Activity} activity */
 export function renderRateTiles(activity) {

@@ -8,7 +8,9 @@ import { nameField, networkField } from './fields.js';
 import { formatError, formatSize, formatTime } from './format.js';
 import { actionsColumn, asRows, createListPage, projectColumn } from './listpage.js';
 import { protocolOptions, repositoryOptions, typeOptions } from './lookup.js';
-import { withKind } from './parts.js';
+import { renderError, renderTable, withKind } from './parts.js';
+
+const MAX_BACKUPS = 10; // on the page of a share or volume
 
 const renderStarted = () => h('p', {}, 'The task has started. ', h('a', { href: '#/tasks' }, 'Tasks'), ' shows its progress.');
 
@@ -76,23 +78,54 @@ export const actions = defineActions('backup', {
   },
 });
 
+/** @param {{empty?: boolean, bytes?: string}} backup only those of files record their amount */
+const formatData = ({ empty, bytes }) => (empty ? 'empty' : bytes ? formatSize(bytes) : '');
+
+const renderCreated = backup => h('time', { datetime: backup.createdAt }, formatTime(backup.createdAt));
+
+const renderButtons = (session, backup) => [actions.restore, backup.share.startsWith('volume/') && actions.restoreInPlace, actions.delete].filter(Boolean).map(action => actionButton(session, action, {
+  name: withKind(backup.share), backup: backup.id, repository: backup.repository, project: backup.project, flags: projectFlag(session, backup.project),
+}));
+
+const renderWarnings = list => (list?.warnings ?? []).map(warning => h('p', list.unreadableRepositories ? { class: 'fault', role: 'alert' } : { class: 'notice' }, formatError(warning)));
+
+/** @param {string} project */
+export const backupsLookup = project => ({ call: 'BackupService/ListBackups', request: { project }, repeatOn: 'backup.' });
+
+/**
+ * renderBackupsOf shows the newest backups of one share or volume.
+ * @param {import('./login.js').Session} session
+ * @param {{id: string}} share
+ * @param {{value: any, error: ?{message: string}}} answer the response to backupsLookup
+ */
+export function renderBackupsOf(session, share, answer) {
+  if (!answer.value) return renderError(answer) || h('p', { class: 'empty' }, 'Loading …');
+  const newest = (answer.value.backups ?? []).filter(backup => backup.shareId === share.id).reverse(), warnings = renderWarnings(answer.value);
+  return [
+    renderError(answer), warnings,
+    newest.length > 0 ? renderTable('Backups', ['Created', 'Repository', 'ID', 'Data', 'Verified', 'Actions'], newest.slice(0, MAX_BACKUPS).map(backup => [
+      renderCreated(backup), backup.repository, backupLink(session, backup), formatData(backup), renderVerification(backup), renderButtons(session, backup)]))
+      : !warnings.length && h('p', { class: 'empty' }, 'No backups yet.'),
+    newest.length > MAX_BACKUPS && h('p', { class: 'small' }, h('a', { href: '#/backups' }, `and ${newest.length - MAX_BACKUPS} older ones`)),
+  ];
+}
+
 export const list = createListPage({
-  name: 'Backups', noun: 'backup', words: ['backup', 'list'], empty: 'No backups were found. Create one on the page of a share or volume.', descending: true,
+  name: 'Backups', noun: 'backup', words: ['backup', 'list'], empty: 'There is no backup that you can see.', descending: true,
   calls: () => [],
-  lookup: project => ({ call: 'BackupService/ListBackups', request: { project }, repeatOn: 'backup.' }),
+  lookup: backupsLookup,
   source: ([{ value }]) => asRows(value?.backups ?? [], Boolean(value)),
-  notices: ([{ value }]) => (value?.warnings ?? []).map(warning => h('p', value.unreadableRepositories ? { class: 'fault', role: 'alert' } : { class: 'notice' }, formatError(warning))),
+  notices: ([{ value }]) => renderWarnings(value),
   columns: session => [
-    { name: 'Created', value: row => row.createdAt, cell: row => h('time', { datetime: row.createdAt }, formatTime(row.createdAt)) },
+    { name: 'Created', value: row => row.createdAt, cell: renderCreated },
     { name: 'Of', value: row => withKind(row.share) },
     projectColumn(session),
     { name: 'Repository', value: row => row.repository },
     { name: 'ID', value: row => row.id, cell: row => backupLink(session, row) },
     { name: 'Origin', value: row => (row.scheduled ? 'schedule' : 'manual') },
     { name: 'Size', value: row => Number(row.size ?? 0), cell: row => formatSize(row.size), number: true },
+    { name: 'Data', value: row => (row.empty ? 0 : Number(row.bytes ?? -1)), cell: formatData, number: true },
     { name: 'Verified', value: row => (row.damaged ? 'damaged' : row.verifiedAt ?? ''), cell: renderVerification },
-    actionsColumn(row => [actions.restore, row.share.startsWith('volume/') && actions.restoreInPlace, actions.delete].filter(Boolean).map(action => actionButton(session, action, {
-      name: withKind(row.share), backup: row.id, repository: row.repository, project: row.project, flags: projectFlag(session, row.project),
-    }))),
+    actionsColumn(row => renderButtons(session, row)),
   ],
 });

@@ -1,11 +1,14 @@
 // The cluster overview: health, capacity, I/O, nodes and their pools, running tasks and events.
 
-import { renderCapacityTile, renderRankings, renderRateTiles } from './activity.js';
+import { actionButton } from './act.js';
+import { renderRankings, renderRateTiles } from './activity.js';
+import { renderDiskTile, renderRoomTiles, typesCall } from './capacity.js';
 import { renderCharts } from './chart.js';
 import { renderCommand } from './command.js';
 import { h, updateChildren } from './dom.js';
 import { percent, pluralize, formatSize } from './format.js';
 import { renderConditions } from './health.js';
+import { actions as nodeActions } from './nodeactions.js';
 import { activeReplica, usageBar, renderError, eventList, faultMark, renderHeading, healthMark, shareLink, statusMark, nodeLink, poolBar, poolName, runningTasks } from './parts.js';
 
 const MAX_ITEMS = 8; // maximum number of items shown from a list that has its own page
@@ -22,12 +25,13 @@ export const subscription = () => ({
     { call: 'TaskService/ListTasks', request: { project: '*', running: true, read: { stale: true } }, fields: ['share', 'received', 'total'] },
     { call: 'ClusterService/GetActivity', request: { project: '*', limit: 5 } },
     { call: 'ClusterService/GetHistory', request: { resource: 'cluster' } },
+    typesCall,
   ],
   project: '*',
   history: 40,
 });
 
-export function draw(main, [status, list, disks, shares, tasks, activity, past], events, _, { health }) {
+export function draw(main, [status, list, disks, shares, tasks, activity, past, types], events, session, { health }) {
   if (!list.value) return updateChildren(main, renderError(list) || h('p', { class: 'empty' }, 'Loading …'));
   const cluster = status.value ?? {}, nodes = list.value.nodes ?? [], pools = disks.value?.pools ?? [], all = [...shares.rows.values()];
   const here = countReplicasByNode(all);
@@ -35,12 +39,13 @@ export function draw(main, [status, list, disks, shares, tasks, activity, past],
   updateChildren(main,
     h('h1', { class: 'unseen' }, 'Cluster'),
     renderHealth(health, cluster, nodes, all.length),
-    h('div', { class: 'problems' }, renderError(activity)),
-    h('div', { class: 'tiles' }, renderCapacityTile(pools), renderRateTiles(activity.value)),
+    h('div', { class: 'problems' }, renderError(activity), renderError(types)),
+    h('div', { class: 'tiles' }, renderRoomTiles(types.value), renderDiskTile(pools, nodes), renderRateTiles(activity.value)),
     h('div', { class: 'zones' }, [...Map.groupBy(nodes, node => node.zone || '')].sort().map(([zone, members]) =>
       h('section', { class: 'zone', 'aria-label': zone ? `Zone ${zone}` : 'Nodes without a zone' },
         zone ? h('h2', {}, /^zone/i.test(zone) ? zone : `Zone ${zone}`) : h('h2', { class: 'unseen' }, 'Nodes'),
         h('div', { class: 'nodes' }, members.map(node => renderNodeCard(node, cluster, pools, here.get(node.name))))))),
+    h('div', { class: 'actions' }, actionButton(session, nodeActions.add, {})),
     h('section', {}, renderHeading('Last 24 hours', renderCommand('history', 'cluster')), renderError(past), renderCharts(past.value)),
     renderRankings(activity.value),
     h('div', { class: 'columns' },

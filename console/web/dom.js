@@ -32,6 +32,8 @@ export function updateChildren(parent, ...children) {
 function reconcileChildren(parent, wanted) {
   wanted.forEach((node, i) => {
     const old = parent.childNodes[i];
+    // A section stays as the user has folded it, until its data-state changes.
+    if (old instanceof HTMLDetailsElement && node instanceof HTMLDetailsElement && old.dataset.state === node.dataset.state) node.open = old.open;
     if (!old) {
       parent.append(node);
     } else if (old.isEqualNode(node)) {

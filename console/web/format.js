@@ -11,6 +11,14 @@ export function formatSize(bytes) {
   return (Number.isInteger(value) ? value : value.toFixed(2)) + units[unit];
 }
 
+// formatRoom is like formatSize, but rounds down, so that a share of the shown size fits.
+export function formatRoom(bytes) {
+  const value = Number(bytes ?? 0);
+  let unit = 1;
+  while (value >= unit * 1024) unit *= 1024;
+  return formatSize(Math.floor(value / unit * 100) / 100 * unit);
+}
+
 export function formatDuration(milliseconds) {
   const seconds = milliseconds / 1000;
   if (seconds < 10) return `${seconds.toFixed(1)} s`;

@@ -11,7 +11,7 @@ import { describeLock } from './locks.js';
 import {
   activeReplica, faultMark, healthMark, isProblem, isVolume, kindOf, nodeLink, qualifiedName, renderUsage, shareLink, shareTarget, statusMark, poolName, shareStatus,
 } from './parts.js';
-import { actions as poolActions } from './pools.js';
+import { actions as poolActions, renderPoolButtons } from './pools.js';
 
 const shareFields = ['project', 'name', 'format', 'protocol', 'type', 'size', 'status', 'manila_status', 'fault', 'health', 'conditions', 'task', 'move', 'replicas', 'usage.bytes', 'attachments'];
 
@@ -76,13 +76,13 @@ export const pools = createListPage({
   columns: session => [
     { name: 'Name', value: row => row.name },
     { name: 'Node', value: row => row.node, cell: row => nodeLink(row.node) },
-    { name: 'State', value: row => row.health, cell: row => [healthMark(row.health), row.frozen && [' ', statusMark('off', 'frozen')], h('p', { class: 'small' }, poolState(row))] },
+    { name: 'State', value: row => row.health, cell: row => [healthMark(row.health), row.frozen && [' ', statusMark('off', row.retiring ? 'retiring' : 'frozen')], h('p', { class: 'small' }, poolState(row))] },
     { name: 'Driver', value: row => `${row.driver} ${row.location ?? ''}`, cell: row => [row.driver, h('p', { class: 'small' }, row.location)] },
     { name: 'Size', value: row => Number(row.total ?? 0), cell: row => formatSize(row.total), number: true },
     { name: 'Used', value: row => percent(usedBytes(row), row.total), cell: row => renderUsage(usedBytes(row), row.total) },
     { name: 'Provisioned', value: row => Number(row.provisioned ?? 0), cell: row => formatSize(row.provisioned), number: true },
     { name: 'Replicas', value: row => Number(row.replicas ?? 0), number: true },
-    actionsColumn(row => [row.frozen ? actions.thaw : actions.freeze, row.added && poolActions.remove].map(action => action && actionButton(session, action, { pool: row.name }))),
+    actionsColumn(row => renderPoolButtons(session, row)),
   ],
 });
 

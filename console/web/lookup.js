@@ -2,9 +2,10 @@
 
 import { callAPI, hasRole } from './act.js';
 
-const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi', 'nvme', 'iser', 'fc'] };
+export const protocols = { share: ['webdav', 'nfs', 'smb'], volume: ['nbd', 'iscsi', 'nvme', 'iser', 'fc'] };
 
-async function list(call, request) {
+// callOrThrow returns the response to a call.
+export async function callOrThrow(call, request) {
   const { answer, error } = await callAPI(call, request);
   if (error) throw new Error(error.message);
   return answer;
@@ -15,7 +16,7 @@ export async function listAll(call, request, field) {
   const rows = [];
   let pageToken = '';
   do {
-    const page = await list(call, { ...request, pageToken });
+    const page = await callOrThrow(call, { ...request, pageToken });
     rows.push(...page[field] ?? []);
     pageToken = page.nextPageToken;
   } while (pageToken);
@@ -28,9 +29,11 @@ export async function listAll(call, request, field) {
  * @returns {Promise<string[][]>}
  */
 export async function typeOptions(noun) {
-  const { types = [] } = await list('TypeService/ListTypes', { includeBuiltIn: true });
-  return types.filter(type => (type.format === 'block') === (noun === 'volume')).map(type => [type.name, type.description ? `${type.name}: ${type.description}` : type.name]);
+  const { types = [] } = await callOrThrow('TypeService/ListTypes', { includeBuiltIn: true });
+  return types.filter(type => isTypeFor(noun, type)).map(type => [type.name, type.description ? `${type.name}: ${type.description}` : type.name]);
 }
+
+export const isTypeFor = (noun, type) => (type.format === 'block') === (noun === 'volume');
 
 /**
  * protocolOptions lists the protocols of shares or of volumes that some pool serves.
@@ -38,7 +41,7 @@ export async function typeOptions(noun) {
  * @returns {Promise<string[][]>}
  */
 export async function protocolOptions(noun) {
-  const { servedProtocols = [] } = await list('TypeService/ListTypes', {});
+  const { servedProtocols = [] } = await callOrThrow('TypeService/ListTypes', {});
   return protocols[noun].filter(name => servedProtocols.includes(name)).map(name => [name, name]);
 }
 
@@ -47,7 +50,7 @@ export async function protocolOptions(noun) {
  * @returns {Promise<string[][]>}
  */
 export async function nodeOptions() {
-  const { nodes = [] } = await list('NodeService/ListNodes', {});
+  const { nodes = [] } = await callOrThrow('NodeService/ListNodes', {});
   return nodes.filter(node => node.state === 'up' && !node.witness).map(node => [node.name, node.name]);
 }
 
@@ -77,7 +80,7 @@ export async function networkOptions(project) {
  * @returns {Promise<string[][]>}
  */
 export async function repositoryOptions() {
-  const { usable = [] } = await list('BackupService/GetMemberRepository', {});
+  const { usable = [] } = await callOrThrow('BackupService/GetMemberRepository', {});
   if (!usable.length) throw new Error('No backup repository is open to you. An administrator adds one on the page Repositories.');
   return usable.map(name => [name, name]);
 }

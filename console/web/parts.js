@@ -87,6 +87,29 @@ export const renderTable = (caption, columns, rows) => h('div', { class: 'scroll
   h('thead', {}, h('tr', {}, columns.map(column => h('th', { scope: 'col' }, column)))),
   h('tbody', {}, rows.map(([first, ...others]) => h('tr', {}, h('th', { scope: 'row' }, first), others.map(cell => h('td', {}, cell)))))));
 
+/**
+ * renderLines shows a heading and the first lines of a list from the API, or nothing if it is empty.
+ * @param {string} kind fault or notice
+ * @param {string} heading
+ * @param {string[]} [lines]
+ */
+export const renderLines = (kind, heading, lines = []) => lines.length > 0 && h('div', { class: kind }, h('p', {}, heading),
+  h('ul', {}, lines.slice(0, 20).map(line => h('li', {}, line)), lines.length > 20 && h('li', {}, 'and more')));
+
+/**
+ * renderDiagnosis shows the response of Why. It is folded while the resource is well.
+ * @param {{value: ?{summary: string, lines?: {topic: string, text: string}[]}, error: ?{message: string}}} why
+ * @param {{health?: string, fault?: object}} resource
+ * @param {Element} command
+ */
+export function renderDiagnosis(why, { health, fault }, command) {
+  const isWell = health === 'healthy' && !fault && !why.error;
+  return h('details', { class: 'why', open: !isWell, 'data-state': isWell ? 'well' : 'unwell' }, h('summary', {}, h('h2', {}, 'Diagnosis')), renderError(why),
+    why.value && [h('p', { class: 'large' }, why.value.summary),
+      h('dl', { class: 'lines' }, (why.value.lines ?? []).map(line => h('div', {}, h('dt', {}, line.topic), h('dd', {}, line.text))))],
+    command);
+}
+
 // renderUsage shows used bytes as a bar and a number. The API omits a 0, and -1 means unknown.
 export function renderUsage(bytes, size) {
   if (Number(bytes ?? 0) < 0) return 'unknown';

@@ -1,12 +1,12 @@
 // The page of one share or volume: its health and space, how to connect to it, its access rules or
-// attachments, snapshots, replicas and history.
+// attachments, snapshots, backups, replicas and history.
 
 import { actionButton } from './act.js';
 import { actions, cancellableTasks } from './actions.js';
 import { renderRateTiles, renderTile } from './activity.js';
-import { actions as backupActions } from './backups.js';
+import { actions as backupActions, backupsLookup, renderBackupsOf } from './backups.js';
 import { renderCharts } from './chart.js';
-import { renderCommand } from './command.js';
+import { listedProject, renderCommand } from './command.js';
 import { loginOf, renderConnection } from './connect.js';
 import { h, updateChildren } from './dom.js';
 import { snapshotLink } from './files.js';
@@ -14,7 +14,7 @@ import { formatTime, formatDuration, formatLatency, percent, formatSize } from '
 import { describeLock } from './locks.js';
 import { openFilesLink } from './openfiles.js';
 import {
-  usageBar, renderError, eventList, faultMark, isMissing, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
+  usageBar, renderError, eventList, faultMark, isMissing, renderDiagnosis, renderFacts, renderFault, renderHeading, renderMissing, renderTable, renderUsage, runningTasks, statusMark, nodeLink,
   shareStatus, shareTarget,
 } from './parts.js';
 import { actions as scheduleActions, backupPlanOf, backupPlansCalls, backupRow, renderSchedules, schedulesCall, snapshotRow } from './schedules.js';
@@ -33,6 +33,7 @@ export const subscription = (session, { kind, id }) => ({
     ...(kind === 'share' ? [{ call: 'AccessService/ListAccess', request: { target: { share: id }, read: { stale: true } } }] : []),
     ...backupPlansCalls(session),
   ],
+  lookup: backupsLookup(listedProject(session)),
   resource: `${kind}/${id}`,
   history: 1,
 });
@@ -40,7 +41,7 @@ export const subscription = (session, { kind, id }) => ({
 export function draw(main, answers, events, session, at) {
   const [found, listed, snapshots, why, past, activity, schedules, ...optional] = answers, share = found.value?.share;
   if (isMissing(found, share)) return updateChildren(main, renderMissing(share?.name ?? title(at), found), events.length > 0 && eventList(events));
-  const access = at.kind === 'share' && optional.shift(), [plans] = optional, plan = plans?.value?.plans?.find(one => one.shareId === share.id) ?? backupPlanOf(share);
+  const backups = optional.pop(), access = at.kind === 'share' && optional.shift(), [plans] = optional, plan = plans?.value?.plans?.find(one => one.shareId === share.id) ?? backupPlanOf(share);
   const on = shareTarget(session, share), { name, flags } = on, noun = name.split('/')[0];
   const short = noun === 'volume' ? name : share.name; // for commands that accept both shares and volumes
   const projectCommand = (...words) => renderCommand(...words, ...flags);
@@ -61,6 +62,7 @@ export function draw(main, answers, events, session, at) {
       : h('section', {}, renderHeading('How to connect', openFilesLink(session, share)), renderConnection(share, access.value?.rules ?? [])),
     access && h('section', {}, renderHeading('Access rules', shareButton(actions.allow, { protocol: share.protocol, locations: share.locations }), projectCommand('access', 'list', share.name)), renderError(access), renderAccessRules(access.value, shareButton)),
     h('section', {}, renderHeading('Snapshots', projectCommand('snapshot', 'list', short)), renderError(snapshots), renderSnapshots([...snapshots.rows.values()], shareButton, one => snapshotLink(session, share, one))),
+    h('section', {}, renderHeading('Backups', projectCommand('backup', 'list', '*', short)), renderBackupsOf(session, share, backups)),
     h('section', {}, renderHeading('Schedules', !schedules.rows.size && shareButton(scheduleActions.snapshots), !plan && shareButton(scheduleActions.backups), projectCommand('schedule', 'list', short)),
       renderError(schedules), plans && renderError(plans), renderSchedules(session, [...[...schedules.rows.values()].map(snapshotRow), ...(plan ? [backupRow(plan)] : [])])),
     h('section', {}, renderHeading('Replicas', shareButton(actions.addReplica), share.scrub && shareButton(actions.scrub), projectCommand('replica', 'list', short)), renderError(listed),
@@ -74,14 +76,9 @@ export function draw(main, answers, events, session, at) {
       ['Read-only', share.readOnly && 'hosts can attach it only for reading'], ['Reserved for', share.reservations?.map(one => one.consumer || 'a host').join(', ')],
       ['Pinned to its node by', share.pinningHosts?.join(', ')],
     ]),
-    h('section', { class: 'why' }, renderHeading('Diagnosis', projectCommand('why', name)), renderError(why), renderExplanation(why.value)),
+    renderDiagnosis(why, share, projectCommand('why', name)),
     h('section', {}, renderHeading('Recent events', projectCommand('events', name)), eventList(events.slice(0, 50))));
 }
-
-export const renderExplanation = why => why && [
-  h('p', { class: 'large' }, why.summary),
-  h('dl', { class: 'lines' }, (why.lines ?? []).map(line => h('div', {}, h('dt', {}, line.topic), h('dd', {}, line.text)))),
-];
 
 const states = { active: ['good', 'active'], in_sync: ['good', 'in sync'], catching_up: ['busy', 'catching up'], out_of_sync: ['busy', 'not in sync'] };
 
@@ -120,7 +117,8 @@ function renderAccessRules(answer, shareButton) {
   if (!answer) return null;
   if (!answer.rules?.length) return h('p', { class: 'empty' }, 'No access rules yet. Clients need one to connect.');
   return renderTable('Access rules', ['Who', 'Kind', 'Access', 'State', 'Actions'], answer.rules.map(rule => [
-    loginOf(rule), rule.kind, ...ruleCells(rule), shareButton(actions.deny, { rule: rule.id, kind: rule.kind, who: rule.who })]));
+    loginOf(rule), rule.kind, ...ruleCells(rule),
+    [rule.kind === 'user' && !rule.account && actions.setPassword, actions.deny].map(action => action && shareButton(action, { rule: rule.id, kind: rule.kind, who: rule.who }))]));
 }
 
 function renderAttachments(rules, shareButton) {

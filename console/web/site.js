@@ -10,6 +10,7 @@ import * as groups from './groups.js';
 import * as lists from './lists.js';
 import * as networks from './networks.js';
 import * as node from './node.js';
+import * as nodeActions from './nodeactions.js';
 import * as open from './openfiles.js';
 import * as pools from './pools.js';
 import * as projects from './projects.js';
@@ -31,7 +32,7 @@ export const menu = {
 // details has the pages of single resources: #/share/ID.
 export const details = { share, volume: share, node, config: settings.config, files, open, backup, group: groups.detail, network: networks.detail };
 
-const modules = [alerts, backups, groups, networks, open, pools, projects, schedules, settings, types, users];
+const modules = [alerts, backups, groups, networks, nodeActions, open, pools, projects, schedules, settings, types, users];
 
 export const actionsByName = new Map([shareActions, ...Object.values(schedules.inheritedBackups), ...modules.map(module => module.actions)]
   .flatMap(actions => Object.values(actions)).map(action => [action.name, action]));

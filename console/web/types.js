@@ -1,6 +1,7 @@
 // The types of shares and volumes.
 
 import { actionButton, defineActions, hasRole } from './act.js';
+import { renderRoom, typesCall } from './capacity.js';
 import { bareName, flag } from './command.js';
 import { h } from './dom.js';
 import { descriptionField, formatPairs, nameField, parsePairs, splitWords } from './fields.js';
@@ -71,11 +72,12 @@ const isStored = type => type.id !== type.name;
 
 export const list = createListPage({
   name: 'Types', noun: 'type', words: ['type', 'list'], empty: 'There is no type.', hasProjects: false, create: [actions.create, {}],
-  calls: () => [{ call: 'TypeService/ListTypes', request: { includeBuiltIn: true, read: { stale: true } } }],
+  calls: () => [typesCall],
   source: ([{ value }]) => asRows(value?.types ?? [], Boolean(value)),
   columns: session => [
     { name: 'Name', value: row => row.name, cell: row => [row.name, h('p', { class: 'small' }, row.description)] },
     { name: 'For', value: row => (row.format === 'block' ? 'volumes' : 'shares') },
+    { name: 'Largest that fits', value: row => Number(row.capacity?.largest ?? 0), cell: row => renderRoom(row.capacity) },
     { name: 'Specs', value: row => formatPairs(row.specs).join(' '), cell: row => h('ul', { class: 'small' }, formatPairs(row.specs).map(line => h('li', {}, line))) },
     { name: 'Offered to', value: row => (row.private ? (row.projects ?? []).join(', ') || 'selected projects' : 'all projects') },
     backupsColumn(session, 'type', isStored),

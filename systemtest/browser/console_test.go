@@ -128,11 +128,11 @@ func TestConsoleInBrowser(t *testing.T) {
 		"servers":           {"There is no share server yet"},
 		"tasks":             {"extend", "succeeded", "media"},
 		"events":            {"docs", "share.created", "admin"},
-		"cluster":           {"Capacity", "IOPS", "Throughput", "Latency", "Busiest", "Fullest", "volume/db"},
+		"cluster":           {"Room for shares", "Disks", "IOPS", "Throughput", "Latency", "Busiest", "Fullest", "volume/db"},
 		"pools":             {"3 pools", "n2/data", "healthy"},
 		"deleted":           {"The recycle bin is empty"},
 		"node/n2":           {"Can it be stopped?", "cairn node ok-to-stop n2", "Used · n2/data", "cairn history node/n2"},
-		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "cairn why share/docs", "Used · ", "Lag · "},
+		"share/" + s.docs:   {"docs", xssPayload, "active", "in sync", "monday", "10.1.2.0/24", "Diagnosis", "Used · ", "Lag · "},
 		"share/not-a-share": {"not-a-share"},
 	} {
 		s.goToPage(page)

@@ -18,7 +18,7 @@ func TestDailyActions(t *testing.T) {
 	s.page = openBrowser(t, executable)
 	s.node = s.cluster.Servers()[0]
 	s.openURL(s.createLoginLink())
-	s.awaitText("main", "Healthy", "Capacity", "No running tasks")
+	s.awaitText("main", "Healthy", "Disks", "No running tasks")
 	s.checkAppearance("cluster-empty")
 	s.testGraphShowsHoverValue()
 	s.testMountCommands()
@@ -64,7 +64,7 @@ func (u dailyUser) testOffersOnlyServedProtocols() {
 	u.goToPage("shares")
 	u.click("Create a share")
 	u.awaitScript(`[...document.querySelectorAll('dialog [name=protocol] option')].map(option => option.value).join() === ',webdav'`)
-	u.awaitScript(`(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`)
+	u.closeDialog()
 }
 
 // testButtonNamesContainLabels checks every action, because users of speech input say the visible
@@ -98,7 +98,7 @@ func (u dailyUser) removeStandby() {
 }
 
 func (u dailyUser) testShare() {
-	u.create("share", "docs", " --proto webdav", "protocol", "webdav")
+	u.create("share", "docs", " --proto webdav --type default", "protocol", "webdav", "type", "default")
 	id := u.getShare(u.project, "docs").GetId()
 	u.awaitText("main", "How to connect", "mount -t davfs -o username=USER https://", "/shares/"+id+"/ /mnt/docs", "net use Z:")
 	u.perform("Extend share/docs", "cairn share extend docs 0.125GiB", "amount", "0.125", "unit", "GiB")
@@ -115,7 +115,7 @@ func (u dailyUser) testShare() {
 
 	u.perform("Take a snapshot of share/docs", "cairn snapshot create docs one", "name", "one")
 	u.perform("Revert share/docs to one", "cairn share revert docs one")
-	u.awaitText("main", "revert to snapshot one, succeeded")
+	u.awaitScript(`document.querySelector('main').textContent.includes('revert to snapshot one, succeeded')`)
 	u.perform("Clone snapshot one of share/docs", "cairn share create old --from-snapshot docs/one", "name", "old")
 	u.perform("Clone share/docs", "cairn share create new --from docs", "name", "new")
 	if old, clone := u.getShare(u.project, "old"), u.getShare(u.project, "new"); old.GetSourceSnapshot() == "" || clone.GetSourceShare() != id {
@@ -139,7 +139,7 @@ func (u dailyUser) testShare() {
 }
 
 func (u dailyUser) testVolume() {
-	u.create("volume", "db", " --type mirrored", "type", "mirrored")
+	u.create("volume", "db", " --type mirrored")
 	u.perform("Scrub volume/db", "cairn volume scrub db")
 	u.awaitText("main", "Last scrub")
 	u.submit("Attach volume/db to a host", "cairn volume attach db --host vm1", "host", "vm1")

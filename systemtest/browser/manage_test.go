@@ -154,6 +154,7 @@ func (u dailyUser) testSnapshotSchedule() {
 func (u dailyUser) testBackups() {
 	u.goToPage("volume/" + u.getShare(u.project, "volume/db").GetId())
 	u.perform("Back up volume/db", "cairn backup create volume/db --to vault")
+	u.awaitText("[aria-label=Backups]", "vault", "empty", "Restore")
 	u.goToPage("backups")
 	u.awaitText("main", "1 backup", "volume/db", "vault", "manual")
 	u.checkAppearance("backups")
@@ -165,7 +166,7 @@ func (u dailyUser) testBackups() {
 	}
 	u.testRestoreInPlace(id)
 	u.perform("Delete backup "+id+" of volume/db", "cairn backup delete vault volume/db@"+id)
-	u.awaitText("main", "No backups were found")
+	u.awaitText("main", "There is no backup that you can see")
 	u.goToPage("tasks")
 	u.awaitText("tbody", "backup", "restore")
 }

@@ -61,16 +61,22 @@ func (u dailyUser) click(label string) {
 	u.awaitScript(fmt.Sprintf(`(one => Boolean(one) && (one.click(), true))(document.querySelector('[aria-label=%q]'))`, label))
 }
 
-// submit opens a dialog, sets its fields, confirms any warning, and submits it. Fields are pairs of
-// a name and a value. A list accepts only the values that it offers. Any value checks a checkbox.
-func (u dailyUser) submit(title, command string, fields ...string) {
+// setFields fills in the open dialog. Fields are pairs of a name and a value. A list accepts only the
+// values that it offers. Any value checks a checkbox.
+func (u dailyUser) setFields(fields ...string) {
 	u.t.Helper()
-	u.click(title)
-	u.awaitText("dialog h2", title)
 	for i := 0; i < len(fields); i += 2 {
 		u.awaitScript(fmt.Sprintf(`(one => (one.value = %[2]q, one.checked = true, one.dispatchEvent(new Event('input', { bubbles: true })), one.value === %[2]q))
 			(document.querySelector('dialog [name=%[1]q]'))`, fields[i], fields[i+1]))
 	}
+}
+
+// submit opens a dialog, sets its fields, confirms any warning, and submits it.
+func (u dailyUser) submit(title, command string, fields ...string) {
+	u.t.Helper()
+	u.click(title)
+	u.awaitText("dialog h2", title)
+	u.setFields(fields...)
 	u.awaitText("dialog", command)
 	u.checkCommand()
 	u.awaitScript(`(document.querySelector('dialog [name=sure]')?.click(), document.querySelector('dialog button.main').click(), true)`)
@@ -81,7 +87,7 @@ func (u dailyUser) perform(title, command string, fields ...string) {
 	u.t.Helper()
 	u.submit(title, command, fields...)
 	u.awaitScript(`!document.querySelector('dialog button.main')`)
-	u.awaitScript(`(document.querySelector('dialog')?.close(), !document.querySelector('dialog'))`)
+	u.closeDialog()
 	api, err := u.cluster.API()
 	u.mustSucceed(err)
 	running, err := api.Tasks().ListTasks(u.t.Context(), &pb.ListTasksRequest{Project: u.project, Running: true})
