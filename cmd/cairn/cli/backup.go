@@ -21,14 +21,19 @@ var backupView = view[*pb.Backup]{
 		{Header: "BACKUP", Cell: func(_ formatter, b *pb.Backup) string { return backupName(b) }},
 		{Header: "TIME", Cell: func(_ formatter, b *pb.Backup) string { return b.GetCreatedAt() }},
 		{Header: "AGE", Cell: func(f formatter, b *pb.Backup) string { return f.formatAge(b.GetCreatedAt()) }},
-		{Header: "SIZE", Cell: func(f formatter, b *pb.Backup) string { return f.formatSize(b.GetSize()) }},
-		{Header: "DATA", Cell: formatBackupData},
+		{Header: "SIZE", Cell: func(f formatter, b *pb.Backup) string {
+			if b.GetEmpty() && !f.exact { // The size of its share would make it look like the others.
+				return "empty"
+			}
+			return f.formatSize(b.GetSize())
+		}},
 		{Header: "TYPE", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetType() }},
 		{Header: "PROTOCOL", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProtocol() }},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetProject() }},
 		{Header: "MADE BY", Wide: true, Cell: func(_ formatter, b *pb.Backup) string { return b.GetHost() }},
 		{Header: "VERIFIED", Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetVerifiedAt()) }},
 		{Header: "DATA READ", Wide: true, Cell: func(f formatter, b *pb.Backup) string { return formatVerification(f, b, b.GetReadAt()) }},
+		{Header: "DATA", Wide: true, Cell: formatBackupData},
 	},
 }
 

@@ -27,8 +27,8 @@ var nodeView = view[*pb.Node]{
 		{Header: "COMMANDS", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return formatInt(n.GetCommandVersion()) }},
 		{Header: "LABELS", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return formatPairs(n.GetLabels()) }},
 		{Header: "ID", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetId() }},
+		{Header: "VERSION", Wide: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetVersion() }},
 		healthColumn[*pb.Node](),
-		{Header: "VERSION", listOnly: true, Cell: func(_ formatter, n *pb.Node) string { return n.GetVersion() }},
 		conditionsColumn[*pb.Node](),
 		{Header: "NETWORKS", Wide: true, Cell: func(_ formatter, n *pb.Node) string {
 			return strings.Join(mapToStrings(n.GetPhysicalNetworks(), func(p *pb.PhysicalNetwork) string { return p.GetName() + ":" + strings.Join(p.GetKinds(), "+") }), "\n")
