@@ -63,10 +63,12 @@ jobs:
       - name: Publish the image and the files
         env:
           GH_TOKEN: ${{ github.token }}
+          REGISTRY: ${{ vars.IMAGE_REGISTRY }}
         run: |
+          [[ -n $REGISTRY ]] || { echo "the environment release has no variable IMAGE_REGISTRY; see CONTRIBUTING.md" >&2; exit 1; }
           version=${GITHUB_REF_NAME#v}
-          skopeo login --username "$GITHUB_ACTOR" --password-stdin ghcr.io <<<"$GH_TOKEN"
-          skopeo copy "oci-archive:bin/release/$version/cairn-image-$version-amd64.tar" "docker://ghcr.io/${GITHUB_REPOSITORY,,}:$version"
+          skopeo login --username "$GITHUB_ACTOR" --password-stdin "$REGISTRY" <<<"$GH_TOKEN"
+          skopeo copy "oci-archive:bin/release/$version/cairn-image-$version-amd64.tar" "docker://$REGISTRY/${GITHUB_REPOSITORY,,}:$version"
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes "CHANGELOG.md lists the changes." "bin/release/$version"/*
 
   apt:
