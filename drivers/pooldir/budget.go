@@ -72,7 +72,7 @@ func (b *Budget) checkSpaceLocked(cost Cost) error {
 	headroom := drivers.Headroom(int64(st.Blocks) * st.Frsize)
 	if cost.Bytes > int64(st.Bavail)*st.Frsize-headroom-b.running.Bytes {
 		const mib = 1 << 20
-		return fmt.Errorf("the pool cannot hold a copy of up to %s and keep %s free for clients' writes; delete snapshots or enlarge the pool: %w",
+		return fmt.Errorf("the pool has no space for a copy of up to %s besides %s for clients' writes; delete snapshots or enlarge the pool: %w",
 			cairn.FormatSize((cost.Bytes/mib+1)*mib), cairn.FormatSize(headroom), drivers.ErrOverBudget)
 	}
 	if st.Files > 0 && uint64(cost.Inodes+b.running.Inodes)+min(st.Files/10, 10_000) > st.Ffree {
