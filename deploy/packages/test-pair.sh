@@ -33,6 +33,17 @@ received() { awk '$1 == "cable:" { print $2 }' /proc/net/dev; }
 write_at() { timeout 120 dd if=data of="$(cat device)" bs=4M seek="$1" oflag=direct conv=fsync; }
 LIB
 END
+eventually pair-store2 '. lib.sh; is_mirrored docs; is_mirrored volume/db; smb -c "put data early"; cairn status'
+
+step "one command restarts the three services"
+on pair-store2 <<<'timeout 600 cairn cluster restart --yes'
+cat "$output"
+for name in pair-store1 pair-store2; do
+  on "$name" <<<'[[ $(systemctl show --value -p NRestarts cairn) == 1 ]]; systemctl is-active cairn'
+done
+eventually pair-store2 '. lib.sh; smb -c "get early back"; cmp data back; cairn status'
+
+step "the share and the volume work, and use the cable"
 eventually pair-store2 '. lib.sh; for name in docs volume/db; do is_on_store1 $name || cairn share promote $name --to store1; is_mirrored $name; done'
 eventually pair-store2 '. lib.sh; is_on_store1 docs; is_on_store1 volume/db; smb -c "put data"; cairn status'
 eventually pair-store2 'for name in docs volume/db; do cairn backup list offsite $name -o name | grep .; done'
