@@ -41,6 +41,7 @@ cat "$output"
 for name in pair-store1 pair-store2; do
   on "$name" <<<'[[ $(systemctl show --value -p NRestarts cairn) == 1 ]]; systemctl is-active cairn'
 done
+on pair-witness <<<'[[ $(journalctl -u cairn-witness | grep -c "node is a member") -ge 2 && $(systemctl is-active cairn-witness) == active ]]'
 eventually pair-store2 '. lib.sh; smb -c "get early back"; cmp data back; cairn status'
 
 step "the share and the volume work, and use the cable"

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net"
 	"os"
 	"path/filepath"
@@ -39,7 +40,9 @@ func isBoundByServer(a address, dataDir string) bool {
 	}
 	return slices.ContainsFunc(append(childPIDs(pid), pid), func(pid int) bool {
 		listens, err := fence.Listens(uint16(number), pid)
-		return err == nil && listens
+		// Only root can inspect a server that has disabled core dumps. A witness checks itself
+		// without root before a restart, and must assume that it has the port.
+		return listens || errors.Is(err, fs.ErrPermission)
 	})
 }
 
