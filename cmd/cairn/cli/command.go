@@ -85,6 +85,12 @@ func (a *App) connectAndRun(ctx context.Context, f *flags, hasTimeoutFlag bool, 
 		project = r.selectedProject()
 	}
 	err = r.warnIfProjectIsNew(ctx, project, func() error { return s.run(ctx, r, args) })
+	// Scripts list a project before they create its first share, so this is only a warning.
+	if err == nil && hasProject && (s.features&withStale != 0 || s.use == "export") {
+		if missing := r.checkSelectedProjectExists(ctx); missing != nil {
+			r.notef("warning: %v", missing)
+		}
+	}
 	if hasProject {
 		err = r.addOtherProjects(ctx, err)
 	}

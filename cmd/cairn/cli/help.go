@@ -28,7 +28,7 @@ Protect   snapshot    Earlier states, inside the cluster
           repository  Where backups go
 People    user        Add one: cairn user add
           project     Owners of data. Work in one: cairn project use
-Machines  cluster     Create it: cairn cluster init
+Machines  cluster     Start: cairn cluster init. Upgrade: cairn cluster restart
           node        Add one: cairn node join. Take one out: cairn node retire
           pool        The disks of the nodes
           protocol    Enable SMB, NFS or iSCSI

@@ -195,6 +195,27 @@ func (r *runner) warnIfProjectIsNew(ctx context.Context, project string, change 
 
 // describeNewProject returns a warning if the project is known not to exist, and otherwise "".
 func (r *runner) describeNewProject(ctx context.Context, project string) string {
+	if hint := r.suggestOtherProjects(ctx, project); hint != "" {
+		return "warning: project " + project + " did not exist, so check its spelling; " + hint
+	}
+	return ""
+}
+
+// checkSelectedProjectExists returns an error if a query has found nothing because of a misspelled
+// project. The project default has no record while it is empty.
+func (r *runner) checkSelectedProjectExists(ctx context.Context) error {
+	project := r.selectedProject()
+	if project == string(cairn.DefaultProject) || r.flags.stale {
+		return nil
+	}
+	if hint := r.suggestOtherProjects(ctx, project); hint != "" {
+		return &messageError{"project " + project + " does not exist, so check its spelling; " + hint, cairn.ErrNotFound}
+	}
+	return nil
+}
+
+// suggestOtherProjects returns "" unless the project is known not to exist.
+func (r *runner) suggestOtherProjects(ctx context.Context, project string) string {
 	if project == "" || project == "*" {
 		return ""
 	}
@@ -203,9 +224,8 @@ func (r *runner) describeNewProject(ctx context.Context, project string) string 
 	if _, err := r.client.Projects().GetProject(ctx, &pb.GetProjectRequest{Project: project}); !errors.Is(err, cairn.ErrNotFound) {
 		return ""
 	}
-	hint := "see: cairn project list"
 	if others, err := r.listProjects(ctx); err == nil && len(others) <= maxProjectsInWarning {
-		hint = "the other projects are: " + strings.Join(mapToStrings(others, (*pb.Project).GetName), ", ")
+		return "the other projects are: " + strings.Join(mapToStrings(others, (*pb.Project).GetName), ", ")
 	}
-	return "warning: project " + project + " did not exist, so check its spelling; " + hint
+	return "see: cairn project list"
 }

@@ -32,7 +32,7 @@ func (a *App) newProjectUseCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "use", args: []arg{{"[PROJECT]", completeProjects}}, short: "Choose the project for commands without --project, or show it",
 		long: `Choose the current project, in which commands work unless they have --project. Without PROJECT, print it. The choice is stored
-in ~/.config/cairn, for this cluster and this user of it. cairn status still covers all projects.
+in ~/.config/cairn, for this cluster and this user of it. cairn status still covers all projects, and a new user needs --project.
 
 Every change names the current project on stderr. Scripts should pass --project. With --yes or without a terminal, a command
 needs it if another project has a share, volume or group of the same name, or if it deletes or overwrites anything else.`,
@@ -201,6 +201,19 @@ func (r *runner) checkCurrentProjectIsMeant(ctx context.Context, s commandSpec, 
 		r.notef("in project %s", r.currentProject)
 	}
 	return nil
+}
+
+// checkRoleScopeIsMeant stops a command that may rely on the current project for a new user's role.
+// Without --project, a reader can see all projects.
+func (r *runner) checkRoleScopeIsMeant(cmd *cobra.Command, user, role string) error {
+	if cmd.Flags().Changed("project") || role == string(cairn.UserAdmin) || role == string(cairn.UserOperator) {
+		return nil
+	}
+	current, err := r.loadCurrentProject(r.config)
+	if err != nil || current == "" {
+		return err
+	}
+	return usagef("user %s: the current project does not apply to roles; add --project %s, or --project '' for a user who belongs to no project", user, current)
 }
 
 // subjectOf returns KIND/NAME of the share, volume or group that the first argument names, or "".

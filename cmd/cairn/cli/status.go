@@ -44,9 +44,12 @@ func (a *App) newStatusCmd() *cobra.Command {
 affects more than three of them is shown once, with their number; --all lists each.
 
 Exit codes follow the convention of monitoring plugins: 0 healthy; 1 degraded; 2 at risk or unavailable; 3 unknown, for
-example because no node responds.`,
+example because no node responds, or the project does not exist.`,
 		run: func(ctx context.Context, r *runner, _ []string) error {
 			resp, err := r.readHealth(ctx, listsAll)
+			if err == nil && cairn.Health(resp.GetHealth()) == cairn.HealthHealthy {
+				err = r.checkSelectedProjectExists(ctx)
+			}
 			if err != nil {
 				return err
 			}

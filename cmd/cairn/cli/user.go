@@ -56,7 +56,8 @@ type userOptions struct {
 
 func (a *App) newUserCreateCmd() *cobra.Command {
 	in := userOptions{}
-	cmd := a.newCommand(commandSpec{
+	var cmd *cobra.Command
+	cmd = a.newCommand(commandSpec{
 		use: "create", args: []arg{{name: "NAME"}}, short: "Create a user with a certificate in a file, or renew the certificate",
 		long: `Create a user and write a client configuration for it, readable only by its owner. The private key is created here and never
 leaves this machine. If the user exists, it gets a new certificate, and the old one stops working. For a person who
@@ -71,6 +72,9 @@ reader    read only, in one project with --project`,
 		namedProject: func([]string) string { return in.project },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			in.name = args[0]
+			if err := r.checkRoleScopeIsMeant(cmd, in.name, in.role); err != nil {
+				return err
+			}
 			return createUser(ctx, r, in)
 		},
 	})

@@ -26,7 +26,8 @@ type accountOptions struct {
 
 func (a *App) newUserAddCmd() *cobra.Command {
 	in := &accountOptions{}
-	cmd := a.newCommand(commandSpec{
+	var cmd *cobra.Command
+	cmd = a.newCommand(commandSpec{
 		use: "add", args: []arg{{name: "NAME"}}, short: "Add a person, with a password for the console, SMB and OpenStack's APIs",
 		long: `Create a user who has no certificate and does not expire. The user can log in once it has a password and a role. Give them
 here, or later with cairn user password and cairn user grant. If NAME is not a valid name or a deleted user had it, the user
@@ -41,7 +42,12 @@ cairn user add cy --role reader --project shop --generate-password
 cairn user add bob --role admin --password-file -`,
 		features:     withOutput | withDryRun,
 		namedProject: func([]string) string { return in.project },
-		run:          func(ctx context.Context, r *runner, args []string) error { return r.addUser(ctx, args[0], in) },
+		run: func(ctx context.Context, r *runner, args []string) error {
+			if err := r.checkRoleScopeIsMeant(cmd, args[0], in.role); err != nil && !in.isAdmin {
+				return err
+			}
+			return r.addUser(ctx, args[0], in)
+		},
 	})
 	cmd.Flags().StringVar(&in.role, "role", "", "admin, member or reader (default: member with --project, otherwise none)")
 	cmd.Flags().StringVar(&in.project, "project", "", "project of a member or reader")
