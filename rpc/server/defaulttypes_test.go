@@ -3,9 +3,11 @@ package server
 import (
 	"maps"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/fsm"
 	pb "github.com/cairn-storage/cairn/rpc/pb/cairn/v1"
 )
 
@@ -85,5 +87,15 @@ func TestProtectingTypesFollowTheNodes(t *testing.T) {
 		if err != nil || !maps.Equal(got.GetProtectingTypes(), step.want) {
 			t.Errorf("with %s: got %v, %v; want %v", step.node, got.GetProtectingTypes(), err, step.want)
 		}
+	}
+}
+
+func TestChosenLocalShareHasNoWarningAboutSchedules(t *testing.T) {
+	c := newTestClusterAtVersion(t, 1, fsm.CurrentVersion)
+	c.serveNFS("n1", "volume")
+	c.makeDefault(cairn.LocalShareType, "*")
+	response, err := c.adminClient().Shares().CreateShare(t.Context(), &pb.CreateShareRequest{Name: "team", Size: gib, Protocol: "nfs"})
+	if err != nil || response.GetShare().GetType() != cairn.LocalShareType || strings.Contains(response.String(), "schedules of type") {
+		t.Errorf("got %v, %v", response, err)
 	}
 }

@@ -172,7 +172,8 @@ func (c *creation) typeNotes(out outcome, share *pb.Share) []string {
 	if t == nil || protocol.VolumeCapability() == "" || len(share.GetReplicas()) == 0 {
 		return nil
 	}
-	if t.Name == cairn.LocalShareType && !c.IsClone() && (c.Share.Type == "" || c.Share.Type == cairn.DefaultType) {
+	isChosen := c.Share.Type == "" && v.ChosenDefaultType(cairn.ProjectID(share.GetProject()), cairn.FormatFiles) != nil
+	if t.Name == cairn.LocalShareType && !c.IsClone() && !isChosen && (c.Share.Type == "" || c.Share.Type == cairn.DefaultType) {
 		return []string{fmt.Sprintf("warning: it has type %s, so the backup and snapshot schedules of type %s do not apply; change its type when every node is upgraded", t.Name, cairn.DefaultType)}
 	}
 	row, active := out.createdRow(share), share.GetReplicas()[0]

@@ -65,10 +65,14 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 	costs = &pb.ReplacePoolResponse{}
 	for r := range v.ReplicasIn(p.ID) {
 		share := v.Share(r.Share)
-		if share.Bin.At != 0 {
+		name := string(share.Project) + "/" + share.Name
+		hasOtherCopy := slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(other *cairn.Replica) bool { return other.Pool != p.ID && mayHaveData(other) })
+		if share.Bin.At != 0 { // Nothing serves it, but its owner may count on restoring it.
+			if !hasOtherCopy {
+				costs.LostShares = append(costs.LostShares, name)
+			}
 			continue
 		}
-		name := string(share.Project) + "/" + share.Name
 		switch {
 		case share.Active != r.ID && (isReadable(v, v.Replica(share.Active)) || findSurvivingStandby(v, share) != nil):
 			costs.Refetched++
@@ -76,7 +80,7 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 			costs.TakenOver, takeovers = append(costs.TakenOver, name), append(takeovers, share)
 		default:
 			costs.LostShares = append(costs.LostShares, name)
-			if slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(other *cairn.Replica) bool { return other.Pool != p.ID && mayHaveData(other) }) {
+			if hasOtherCopy {
 				costs.RecoverableShares = append(costs.RecoverableShares, name)
 			}
 			continue

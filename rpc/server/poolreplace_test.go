@@ -38,3 +38,17 @@ func TestReplacedPoolNamesVolumesWithOtherReplicas(t *testing.T) {
 		})
 	}
 }
+
+func TestReplacedPoolNamesLostShareInRecycleBin(t *testing.T) {
+	c, api := newFileServingCluster(t, "dir")
+	c.createAvailableShare(api, &pb.CreateShareRequest{Name: "old", Size: gib})
+	share := c.machine.View().ShareByName(cairn.DefaultProject, cairn.FormatFiles, "old")
+	if _, err := api.Shares().DeleteShare(t.Context(), &pb.DeleteShareRequest{Share: "old"}); err != nil {
+		t.Fatal(err)
+	}
+	v := c.machine.View()
+	got, _ := planPoolReplacement(v, v.Pool(v.Replica(share.Active).Pool))
+	if want := (&pb.ReplacePoolResponse{LostShares: []string{"default/old"}}); v.Share(share.ID).Bin.At == 0 || !proto.Equal(got, want) {
+		t.Errorf("got %v for a share in %+v, want %v", got, v.Share(share.ID).Bin, want)
+	}
+}
