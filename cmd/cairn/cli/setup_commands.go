@@ -63,7 +63,7 @@ func (a *App) joinCluster(ctx context.Context, o setupOptions, token string) err
 		defer cancel()
 		err := join(ctx, s.config, token)
 		if errors.Is(err, cairn.ErrExists) && strings.Contains(err.Error(), "join with another name") {
-			return &messageError{fmt.Sprintf("node %s: a member or another token has that name; repeat the command with --node-name NAME", s.name), cairn.ErrExists}
+			return &messageError{fmt.Sprintf("node %s: a member or another token has that name; repeat the command with --node-name NAME, or if this machine replaces that member, see: cairn node remove --help", s.name), cairn.ErrExists}
 		}
 		if errors.Is(err, node.ErrOwnCluster) {
 			return &messageError{"this machine has a cluster of its own, from cairn cluster init; if that was a mistake, undo it, and then repeat the join: " + a.undoInitCommand(s.path), cairn.ErrExists}
