@@ -233,7 +233,7 @@ func commandCases() []commandCase {
 		{role: administrator, line: "type create plain"},
 		{role: projectReader, line: "type list"},
 		{role: projectReader, line: "type show copies"},
-		{role: administrator, line: "type set plain --private"},
+		{role: administrator, line: "type set plain --private --default=false"},
 		{role: administrator, line: "type delete plain"},
 		{role: administrator, line: "quota set $PROJECT --shares 20"},
 		{role: projectReader, line: "quota show $PROJECT"},

@@ -26,7 +26,7 @@ func faultPB(f cairn.Fault) *pb.Fault {
 	if f.Healthy() {
 		return nil
 	}
-	return &pb.Fault{Code: string(f.Code), Message: cairn.TrimSentinels(f.Message), At: formatTimestamp(f.At)}
+	return &pb.Fault{Code: string(f.Code), Message: f.Message, At: formatTimestamp(f.At)}
 }
 
 func exportLocationPB(l cairn.ExportLocation) *pb.ExportLocation {

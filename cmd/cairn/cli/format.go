@@ -109,7 +109,7 @@ func formatFault(f *pb.Fault) string {
 	if f == nil {
 		return ""
 	}
-	return sanitizeLine(f.GetCode() + ": " + f.GetMessage())
+	return sanitizeLine(f.GetCode() + ": " + cairn.TrimSentinels(f.GetMessage()))
 }
 
 // formatStatus returns the state, followed by the fault code in parentheses if there is a fault.

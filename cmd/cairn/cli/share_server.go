@@ -56,7 +56,7 @@ func formatServerMove(m *pb.ServerMove) string {
 		text = fmt.Sprintf("moving to %s, %s, %d%%", m.GetTarget(), m.GetStep(), m.GetPercent())
 	}
 	if m.GetFault() != nil {
-		text += ": " + m.GetFault().GetMessage()
+		text += ": " + cairn.TrimSentinels(m.GetFault().GetMessage())
 	}
 	return text
 }

@@ -20,7 +20,9 @@ var unplacedView = view[*pb.Share]{
 		{Header: "SIZE", Cell: func(f formatter, s *pb.Share) string { return f.formatSize(s.GetSize()) }},
 		{Header: "TYPE", Cell: func(_ formatter, s *pb.Share) string { return s.GetType() }},
 		{Header: "AGE", Cell: func(f formatter, s *pb.Share) string { return f.formatAge(s.GetCreatedAt()) }},
-		{Header: "REASON", Cell: func(_ formatter, s *pb.Share) string { return sanitizeLine(s.GetFault().GetMessage()) }},
+		{Header: "REASON", Cell: func(_ formatter, s *pb.Share) string {
+			return sanitizeLine(cairn.TrimSentinels(s.GetFault().GetMessage()))
+		}},
 		{Header: "PROJECT", Wide: true, Cell: func(_ formatter, s *pb.Share) string { return s.GetProject() }},
 	},
 }

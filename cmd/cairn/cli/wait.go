@@ -107,7 +107,7 @@ func formatTaskState(t *pb.Task) string {
 	}
 	switch {
 	case t.GetFault() != nil:
-		return state + ": " + t.GetFault().GetMessage()
+		return state + ": " + cairn.TrimSentinels(t.GetFault().GetMessage())
 	case t.GetTotal() > 0:
 		return fmt.Sprintf("%s: %s of about %s", state, cairn.FormatSize(t.GetReceived()), cairn.FormatSize(t.GetTotal()))
 	}
