@@ -322,3 +322,41 @@ func TestPowerFailureAfterTrimLeavesNothingToRead(t *testing.T) {
 		}
 	})
 }
+
+// logWithOneUpdate stops a replay after it has written both copies of the superblock once.
+type logWithOneUpdate struct {
+	simLog
+	writes int
+}
+
+func (l *logWithOneUpdate) Write(ctx context.Context, p []byte, offset int64) error {
+	if l.writes++; l.writes > 2 {
+		return syscall.EIO
+	}
+	return l.simLog.Write(ctx, p, offset)
+}
+
+// TestInterruptedReplayAfterFailedSyncRetainsFlushedWrite leaves a record in the cache of which the
+// disk has only the header. The replay must not vouch for it, because it would hide the flushed write.
+func TestInterruptedReplayAfterFailedSyncRetainsFlushedWrite(t *testing.T) {
+	inLoggedWorld(t, func(t *testing.T, w *world, _, b, _ *node) {
+		flushed := b.durable()
+		w.mustWrite(0, 1)
+		w.pass(10 * time.Millisecond)
+		w.kill(b)
+		dirty := 0
+		b.writeLog.writeBack(func() bool { dirty++; return dirty == 1 })
+		if dirty < 2 {
+			t.Fatalf("the write has left %d dirty sectors in the log", dirty)
+		}
+		p := &process{world: w, node: b, ctx: w.ctx}
+		w.mu.Unlock()
+		_, err := replayClosed(w.ctx, simFile{p}, &logWithOneUpdate{simLog: simLog{p}}, writelog.Config{Store: simStore{p}, Shape: p.logShape}, ReplayOptions{})
+		w.mu.Lock()
+		if got := b.durable(); !errors.Is(err, syscall.EIO) || !slices.Equal(got, flushed) {
+			t.Errorf("the replay returns %v, and a power failure would leave %v instead of %v", err, got.block(0), flushed.block(0))
+		}
+		w.cutPower(b)
+		w.start(b)
+	})
+}

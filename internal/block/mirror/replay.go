@@ -3,6 +3,7 @@ package mirror
 import (
 	"context"
 	"errors"
+	"fmt"
 	"syscall"
 
 	"github.com/cairn-storage/cairn/internal/block"
@@ -48,6 +49,13 @@ func replayClosed(ctx context.Context, metadata File, file writelog.File, cfg wr
 	h, isValid, err := readHeader(metadata)
 	if err != nil {
 		return Replayed{}, err
+	}
+	// After a failed sync, the cache may have records that the disk lacks. The replay would mark them
+	// as durable, and after a power failure they would hide the flushed data of their blocks.
+	if file != nil {
+		if err := file.DropCache(); err != nil {
+			return Replayed{}, fmt.Errorf("write log: %w", err)
+		}
 	}
 	log, salvaged := writelog.New(cfg), &salvagedLog{File: file}
 	if opts.Force && file != nil {
