@@ -51,7 +51,7 @@ func TestNextStepsOfNodesHelp(t *testing.T) {
 	c.mustRun(nil, "node", "maintenance", "n3")
 	c.mustSucceed(c.Server("n3").Stop(t.Context()))
 	c.followAdvice("status", "node maintenance n3")
+	c.followAdvice("status", "node remove n3 --force --dry-run") // This waits until the node counts as down.
 	c.runCLI("node", "remove", "n3").expectFailure(t, exitConflict, "cairn node remove n3 --force")
-	c.followAdvice("status", "node remove n3 --force --dry-run")
 	c.followAdvice("status", "replica add")
 }
