@@ -383,7 +383,7 @@ func remediationAdvice(c cairn.Condition) string {
 		return "check the node's log, and run on the node: cairn doctor"
 	}
 	if c.Reason == cairn.ReasonReplicaFault && c.Health == cairn.HealthUnavailable {
-		return "if its data is gone from all replicas, restore a backup under a new name, and then delete it; see the details: cairn why " + target
+		return "if no replica has the data any more, restore a backup under a new name, and delete " + c.Resource.String() + " afterwards; see the details: cairn why " + target
 	}
 	return "see the details: cairn why " + target
 }

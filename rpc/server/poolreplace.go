@@ -68,8 +68,8 @@ func planPoolReplacement(v *fsm.View, p *cairn.Pool) (costs *pb.ReplacePoolRespo
 		name := string(share.Project) + "/" + share.Name
 		hasOtherCopy := slices.ContainsFunc(slices.Collect(v.ReplicasOf(share.ID)), func(other *cairn.Replica) bool { return other.Pool != p.ID && mayHaveData(other) })
 		if share.Bin.At != 0 { // Nothing serves it, but its owner may count on restoring it.
-			if !hasOtherCopy {
-				costs.LostShares = append(costs.LostShares, name)
+			if !hasOtherCopy && !share.IsCachedImage { // A live share may have the same name.
+				costs.LostShares = append(costs.LostShares, name+" (in the recycle bin)")
 			}
 			continue
 		}

@@ -48,7 +48,7 @@ func TestReplacedPoolNamesLostShareInRecycleBin(t *testing.T) {
 	}
 	v := c.machine.View()
 	got, _ := planPoolReplacement(v, v.Pool(v.Replica(share.Active).Pool))
-	if want := (&pb.ReplacePoolResponse{LostShares: []string{"default/old"}}); v.Share(share.ID).Bin.At == 0 || !proto.Equal(got, want) {
+	if want := (&pb.ReplacePoolResponse{LostShares: []string{"default/old (in the recycle bin)"}}); v.Share(share.ID).Bin.At == 0 || !proto.Equal(got, want) {
 		t.Errorf("got %v for a share in %+v, want %v", got, v.Share(share.ID).Bin, want)
 	}
 }

@@ -213,7 +213,7 @@ func (r *runner) checkRoleScopeIsMeant(cmd *cobra.Command, user, role string) er
 	if err != nil || current == "" {
 		return err
 	}
-	return usagef("user %s: the current project does not apply to roles; add --project %s, or --project '' for a user who belongs to no project", user, current)
+	return usagef("user %s: the current project does not apply to roles; add --project %s, or --project '' for none, which lets a reader see all projects", user, current)
 }
 
 // subjectOf returns KIND/NAME of the share, volume or group that the first argument names, or "".
