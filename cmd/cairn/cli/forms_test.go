@@ -56,6 +56,7 @@ func TestRealCommandsExist(t *testing.T) {
 		if err != nil || cmd.HasSubCommands() {
 			t.Errorf("%s: there is no such command", advice)
 		}
+		cmd.InitDefaultHelpFlag()
 		for _, word := range words {
 			if flag, ok := strings.CutPrefix(word, "--"); ok && cmd.Flags().Lookup(flag) == nil {
 				t.Errorf("%s: there is no flag %s", advice, word)
