@@ -29,7 +29,7 @@ type nfsShare struct {
 }
 
 // startNFSCluster starts one server that exports a dir pool through Ganesha, and creates a share.
-func startNFSCluster(t *testing.T) *nfsShare {
+func startNFSCluster(t *testing.T, keys ...string) *nfsShare {
 	t.Helper()
 	for _, program := range []string{"ganesha.nfsd", "nfs-cat", "nfs-cp"} {
 		if _, err := exec.LookPath(program); err != nil || os.Geteuid() != 0 {
@@ -40,7 +40,7 @@ func startNFSCluster(t *testing.T) *nfsShare {
 	s, err := c.Prepare()
 	c.mustSucceed(err)
 	port := freePort(t)
-	nfs := fmt.Sprintf("[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n\n[[pool]]", port)
+	nfs := fmt.Sprintf("[nfs]\nserver = \"ganesha\"\nport = %d\ngrace = \"3s\"\nignore_size = true\n%s\n[[pool]]", port, strings.Join(keys, "\n"))
 	text, err := os.ReadFile(s.File)
 	c.mustSucceed(err)
 	c.mustSucceed(os.WriteFile(s.File, []byte(strings.Replace(string(text), "[[pool]]", nfs, 1)), 0o600))

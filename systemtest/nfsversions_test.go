@@ -16,14 +16,31 @@ import (
 // TestNFS42NeedsFixedGanesha checks the versions from which a mount chooses the highest.
 func TestNFS42NeedsFixedGanesha(t *testing.T) {
 	t.Parallel()
-	s := startNFSCluster(t)
-	found, err := version.Ganesha("ganesha.nfsd").Read(t.Context(), tool.NewMachine())
-	s.mustSucceed(err)
-	for minor, want := range []bool{true, true, version.AtLeast(found, "6.2")} {
-		if got := s.offersVersion(uint32(minor)); got != want {
-			t.Errorf("Ganesha %s offers NFS 4.%d: %t, want %t", found, minor, got, want)
-		}
+	for name, test := range map[string]struct {
+		key          string
+		isOffered    bool
+		followsFault bool // A faulty Ganesha does not offer it.
+	}{
+		"default":  {isOffered: true, followsFault: true},
+		"chosen":   {key: `max_version = "4.2"`, isOffered: true},
+		"withheld": {key: `max_version = "4.1"`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := startNFSCluster(t, test.key)
+			for minor, want := range []bool{true, true, test.isOffered && (!test.followsFault || !s.hasFaultyGanesha())} {
+				if got := s.offersVersion(uint32(minor)); got != want {
+					t.Errorf("NFS 4.%d is offered: %t, want %t", minor, got, want)
+				}
+			}
+		})
 	}
+}
+
+func (c *cluster) hasFaultyGanesha() bool {
+	found, err := version.Ganesha("ganesha.nfsd").Read(c.t.Context(), tool.NewMachine())
+	c.mustSucceed(err)
+	return !version.AtLeast(found, "6.2")
 }
 
 // offersVersion sends a COMPOUND without operations.

@@ -65,7 +65,25 @@ func testUpgradeMirroredShare(t *testing.T, earlier string) {
 		s.state.awaitReplicasInSync(3)
 		c.mustRun(nil, "share", "revert", "team", "before", "--yes")
 		c.expectContent(c.mount(s.location, "after the revert"), "file", "before")
+		if c.hasFaultyGanesha() {
+			s.testChoiceOfNFSVersion(current)
+		}
 		c.awaitSameState()
+	})
+}
+
+// testChoiceOfNFSVersion checks that each node reports its faulty NFS 4.2 until it stops offering it.
+func (s *volumeShare) testChoiceOfNFSVersion(program string) {
+	const warning = "returns empty files"
+	s.awaitOutput("status", warning)
+	s.mustRun(nil, "protocol", "enable", "nfs", "max_version=4.1")
+	for _, server := range s.Servers() {
+		s.restartWith(server, program)
+		s.state.awaitReplicasInSync(3)
+	}
+	s.waitUntil(2*time.Minute, "the warning to end", func(context.Context) (bool, error) {
+		o := s.runCLI("status")
+		return o.stdout != "" && !strings.Contains(o.stdout, warning), nil
 	})
 }
 

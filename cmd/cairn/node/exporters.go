@@ -31,6 +31,7 @@ type NFSConfig struct {
 	Grace       string   `toml:"grace"`
 	IgnoreSize  bool     `toml:"ignore_size"`
 	Subvolumes  bool     `toml:"subvolumes"`
+	MaxVersion  string   `toml:"max_version"`
 }
 
 // Supported values of nfs.server.
@@ -45,6 +46,9 @@ func (c *NFSConfig) validate() error {
 	}
 	if c.Server == NFSKernel && (c.Port != 0 || c.Grace != "" || c.IgnoreSize || c.Subvolumes) {
 		return fmt.Errorf("nfs: port, grace, ignore_size and subvolumes are for server = %q: %w", NFSGanesha, cairn.ErrInvalid)
+	}
+	if c.MaxVersion != "" && c.MaxVersion != "4.1" && c.MaxVersion != "4.2" {
+		return wrapWithConfigKey("nfs.max_version", fmt.Errorf("nfs.max_version %.40q: want 4.1 or 4.2: %w", c.MaxVersion, cairn.ErrInvalid))
 	}
 	if _, err := c.gracePeriod(); err != nil {
 		return wrapWithConfigKey("nfs.grace", fmt.Errorf("nfs.grace %q: want a time such as 15s: %w", c.Grace, cairn.ErrInvalid))

@@ -143,6 +143,7 @@ func optionalSectionDocs() []section {
 			{name: "grace", format: "a duration in quotes", defaultValue: strconv.Quote(ganeshaDefaults.Grace.String()), description: "`ganesha` only: how long clients can reclaim locks and open files after a start. New locks and opens wait meanwhile."},
 			{name: "ignore_size", defaultValue: "false", description: "`ganesha` only: also serve pools that cannot enforce the size of a share. A share can then fill its pool."},
 			{name: "subvolumes", defaultValue: "false", description: "`ganesha` only: serve btrfs although Ganesha was built without libbtrfsutil, because its subvolumes are mounted."},
+			{name: "max_version", format: `"4.1" or "4.2"`, example: `"4.1"`, description: "Highest version of NFS that Ganesha offers from its next start. Default: 4.2, but in a new cluster 4.1 if Ganesha is older than 6.2."},
 		}},
 		{header: "[smb]", description: "Serve file shares over SMB, with a Samba server that Cairn starts and supervises. SMB is disabled without this section.", keys: []key{
 			{name: "addresses", format: "a list of IP addresses", example: `["10.0.0.1"]`, description: "Addresses that clients connect to, the preferred one first. Default: the host of `listen`."},

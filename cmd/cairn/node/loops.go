@@ -60,6 +60,7 @@ func (n *Node) newChecks() assembly.Checks {
 		},
 		Periodic: map[cairn.LoopID]func(context.Context) error{
 			{Loop: cairn.LoopSetting, Instance: "added pools"}:     n.pools.CheckList,
+			{Loop: cairn.LoopSetting, Instance: "NFS 4.2"}:         n.checkNFS42,
 			{Loop: cairn.LoopAddress, Instance: loops.FileServers}: n.checkFileServers,
 			{Loop: cairn.LoopAudit}:                                func(context.Context) error { return n.audit.Err() },
 			{Loop: cairn.LoopCertificate, Instance: "https"}:       func(context.Context) error { return n.credentials.checkValidity(time.Now()) },

@@ -14,7 +14,7 @@ var publicKeys = []string{
 	"data_dir", "name", "listen", "gossip", "http", "advertise", "seeds", "zone",
 	"pool.name", "pool.driver", "pool.path", "pool.max_size", "pool.reserved_percent", "pool.over_subscription_percent",
 	"pool.zfs.dataset", "pool.zfs.prefix", "pool.zfs.thick", "pool.lvm.volume_group", "pool.lvm.thin_pool", "pool.lvm.disks", "pool.lvm.filesystem",
-	"nfs.server", "nfs.addresses", "nfs.root", "nfs.squash", "nfs.interface", "nfs.exports_file", "nfs.port", "nfs.grace", "nfs.ignore_size", "nfs.subvolumes",
+	"nfs.server", "nfs.addresses", "nfs.root", "nfs.squash", "nfs.interface", "nfs.exports_file", "nfs.port", "nfs.grace", "nfs.ignore_size", "nfs.subvolumes", "nfs.max_version",
 	"smb.addresses", "smb.interface", "smb.port", "smb.encrypt", "smb.ignore_size", "nbd.listen", "nbd.plain", "nbd.interface", "iscsi.server", "iscsi.listen", "iscsi.interface",
 	"iser.listen", "fc.ports", "nvme.listen", "nvme.plain",
 	"https.url", "https.names", "gateway.wait", "metrics.allow", "replication.rate", "replication.compression", "log.level", "log.format",

@@ -19,7 +19,7 @@ func ClusterKeys(protocol cairn.Protocol) []string {
 		return server.clusterKeys
 	}
 	return map[cairn.Protocol][]string{
-		cairn.ProtocolNFS: {"server", "squash", "port", "grace", "ignore_size", "subvolumes"},
+		cairn.ProtocolNFS: {"server", "squash", "port", "grace", "ignore_size", "subvolumes", "max_version"},
 		cairn.ProtocolSMB: {"port", "encrypt", "ignore_size"},
 	}[protocol]
 }
