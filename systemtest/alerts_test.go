@@ -81,7 +81,10 @@ func TestFailingAlertReachesOtherTargets(t *testing.T) {
 	defer receiver.Close()
 	added := &cairnv1.AddAlertResponse{}
 	c.mustRun(added, "alert", "add", "pager", "--webhook", receiver.URL+"/token0", "--no-test")
+	c.expectOutput("alert test pager", exitConflict, "404")
+	c.awaitOutput("alert list", "pager .* failing")
 	c.mustRun(nil, "alert", "add", "pager", "--webhook", receiver.URL+"/token1")
+	c.awaitOutput("alert list", "pager .* active")
 	operator := t.TempDir() + "/olga.toml"
 	c.mustRun(nil, "user", "create", "olga", "--role", "operator", "--out", operator)
 	if o := runCLIAs(t.Context(), operator, "export", "--project", "*"); o.code != 0 || !strings.Contains(o.stderr, "omits the alerts (pager)") {

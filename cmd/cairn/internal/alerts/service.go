@@ -61,6 +61,8 @@ type Service struct {
 	NextStep func(cairn.Condition) string
 	Record   func(cairn.LoopID, error)
 	Logger   *slog.Logger
+
+	tests failedTests
 }
 
 // running is the goroutine of a worker.
@@ -117,6 +119,7 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 		r.stop()
 		delete(workers, id)
 		s.Record(id, nil)
+		s.tests.record(target{id.Instance, r.updatedAt}, nil, nil)
 		if err := os.Remove(string(s.ledgerFile("alert-" + id.Instance))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.Logger.Warn("alerts: the record of a former target cannot be deleted", "error", err)
 		}
@@ -124,7 +127,7 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 	for _, row := range targets {
 		if id := (cairn.LoopID{Loop: cairn.LoopAlert, Instance: row.Name}); workers[id].inbox == nil {
 			r := s.start(ctx, id, row.Ref().String(), &worker{
-				service: s, name: row.Name, kind: row.Kind, send: s.newSendFunc(row),
+				service: s, name: row.Name, updatedAt: row.UpdatedAt, kind: row.Kind, send: s.newSendFunc(row),
 				shared: stream{ledger: rowLedger{s.Cluster, row}}, own: stream{ledger: s.ledgerFile("alert-" + row.Name)},
 			})
 			r.updatedAt = row.UpdatedAt
@@ -158,7 +161,7 @@ func (s *Service) start(ctx context.Context, id cairn.LoopID, name string, w *wo
 	return running{inbox: inbox, stop: func() { cancel(); done.Wait() }}
 }
 
-// Test makes one attempt to send a test message.
+// Test makes one attempt to send a test message. If a webhook fails, its worker repeats the test.
 func (s *Service) Test(ctx context.Context, row *cairn.Alert) error {
 	if deadline, ok := ctx.Deadline(); ok { // The caller must get the cause before its own timeout.
 		var cancel context.CancelFunc
@@ -167,7 +170,11 @@ func (s *Service) Test(ctx context.Context, row *cairn.Alert) error {
 	}
 	m := s.newMessage(kindTest)
 	m.Subject += "test of alert " + row.Name
-	return s.newSendFunc(row).attempt(ctx, m)
+	err := s.newSendFunc(row).attempt(ctx, m)
+	if row.Kind == cairn.AlertWebhook {
+		s.tests.record(target{row.Name, row.UpdatedAt}, m, err)
+	}
+	return err
 }
 
 func (s *Service) newMessage(kind string) *Message {

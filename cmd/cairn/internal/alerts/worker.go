@@ -46,10 +46,11 @@ type stream struct {
 
 // worker serves one target. Only its own goroutine uses it, so a target that hangs delays no other.
 type worker struct {
-	service *Service
-	name    string
-	kind    cairn.AlertKind // empty for a webhook of the node's file
-	send    sendFunc
+	service   *Service
+	name      string
+	updatedAt int64           // of the target's row
+	kind      cairn.AlertKind // empty for a webhook of the node's file
+	send      sendFunc
 	// shared is the leader's stream. own has what the leader cannot report, or everything if kind is empty.
 	shared, own stream
 	term        uint64 // the term in which shared was loaded
@@ -83,7 +84,11 @@ func (w *worker) step(ctx context.Context, o *Observation) error {
 	default:
 		w.err, w.pause = nil, 0
 	}
-	return cmp.Or(w.err, w.rejectErr, w.own.saveErr, w.shared.saveErr)
+	testErr := w.service.tests.repeat(ctx, target{w.name, w.updatedAt}, w.send)
+	if testErr != nil {
+		w.failedAt = time.Now()
+	}
+	return cmp.Or(w.err, w.rejectErr, testErr, w.own.saveErr, w.shared.saveErr)
 }
 
 // leavesCheckToLeader reports whether a follower must not log in, so that a wrong password fails

@@ -1,0 +1,48 @@
+package alerts
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/cairn-storage/cairn"
+)
+
+func TestWebhookFailsUntilItsTestArrives(t *testing.T) {
+	for name, test := range map[string]struct {
+		updatedAt    int64     // of the alert when its test failed; the worker's is 1
+		attempts     []float64 // seconds; the receiver works from second 100
+		failingUntil float64
+	}{
+		"same alert":     {updatedAt: 1, attempts: []float64{60, 120}, failingUntil: 118},
+		"replaced alert": {updatedAt: 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var attempts []float64
+				var failingUntil float64
+				start, rejected := time.Now(), errors.New("404")
+				w := &worker{service: newTestService(), name: "chat", updatedAt: 1, kind: cairn.AlertWebhook, send: func(context.Context, *Message) error {
+					if attempts = append(attempts, time.Since(start).Seconds()); time.Since(start) < 100*time.Second {
+						return rejected
+					}
+					return nil
+				}}
+				w.own.ledger = fileLedger(t.TempDir() + "/own")
+				w.service.tests.record(target{"chat", test.updatedAt}, &Message{}, rejected)
+				for range 10 * time.Minute / pollInterval {
+					if w.step(t.Context(), &Observation{HasQuorum: true, Health: func() Health { return Health{} }}) != nil {
+						failingUntil = time.Since(start).Seconds()
+					}
+					time.Sleep(pollInterval)
+				}
+				if !slices.Equal(attempts, test.attempts) || failingUntil != test.failingUntil {
+					t.Errorf("attempts at %v, and failing until %v; want %v and %v", attempts, failingUntil, test.attempts, test.failingUntil)
+				}
+			})
+		})
+	}
+}
