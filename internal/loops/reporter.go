@@ -168,7 +168,7 @@ func (r *Reporter) recoveryTime(loop cairn.Loop) time.Duration {
 
 // isConclusive reports whether a loop records only failures that it has confirmed.
 func isConclusive(loop cairn.Loop) bool {
-	return loop.ChecksService() || loop == cairn.LoopFlush || loop == cairn.LoopSync
+	return loop.ChecksService() || loop == cairn.LoopFlush || loop == cairn.LoopSync || loop == cairn.LoopSpace || loop == cairn.LoopLastSpace
 }
 
 func (r *Reporter) gracePeriod(loop cairn.Loop) time.Duration {

@@ -27,3 +27,14 @@ func TestFullShareIsReported(t *testing.T) {
 		expectAt(100)
 	})
 }
+
+// A client that fills a share may also overload its node, which then briefly loses its lease.
+func TestFullShareIsReportedRightAfterLostLease(t *testing.T) {
+	runWithFixture(t, func(f *fixture) {
+		f.offline.Store(true)
+		f.expectConditionsAfter(2 * reportInterval)
+		f.offline.Store(false)
+		f.tracker.CheckSpace(f.View(), "n1/data", func(cairn.ReplicaID) (int64, bool) { return 1 << 20, true })
+		f.expectConditionsAfter(reportInterval, "share/docs at_risk: the share has reached 95% of its 1MiB")
+	})
+}
