@@ -11,6 +11,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/reflect/protopath"
+	"google.golang.org/protobuf/reflect/protorange"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/cairn-storage/cairn"
@@ -142,6 +144,22 @@ func (a callRequest) parse(allowed []string) (method string, request proto.Messa
 	return method, request, responseType, nil
 }
 
+// marshalForPage returns the JSON of a message. It rewrites the texts of its faults for a person.
+func marshalForPage(m proto.Message) ([]byte, error) {
+	err := protorange.Range(m.ProtoReflect(), func(path protopath.Values) error {
+		if nested, ok := path.Index(-1).Value.Interface().(protoreflect.Message); ok {
+			if fault, ok := nested.Interface().(*pb.Fault); ok {
+				fault.Message = cairn.TrimSentinels(fault.GetMessage())
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return protojson.Marshal(m)
+}
+
 func timeoutFor(method string) time.Duration {
 	switch method {
 	case pb.BackupService_DeleteBackup_FullMethodName, pb.BackupService_ListBackupFiles_FullMethodName, pb.BackupService_ListBackupPlans_FullMethodName,
@@ -185,7 +203,7 @@ func (c *Console) handleCall(w http.ResponseWriter, r *http.Request) {
 		}{errorBody{text.Code().String(), cairn.TrimSentinels(text.Message())}})
 		return
 	}
-	text, err := protojson.Marshal(result)
+	text, err := marshalForPage(result)
 	if err != nil {
 		writeError(w, http.StatusInternalServerError, err)
 		return

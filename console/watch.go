@@ -12,7 +12,6 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
@@ -152,7 +151,7 @@ func (w *watch) pollAndSendChanges(ctx context.Context, api grpc.ClientConnInter
 	if err != nil {
 		return w.sendErrorToBrowser(ctx, err, send)
 	}
-	text, err := protojson.Marshal(response)
+	text, err := marshalForPage(response)
 	if err != nil {
 		return err
 	}
@@ -249,7 +248,7 @@ func (w *watch) addRowIfChanged(row protoreflect.Message, seen map[string]bool, 
 	if len(w.fields) > 0 {
 		w.clearUnusedFields(row, "")
 	}
-	text, err := protojson.Marshal(row.Interface())
+	text, err := marshalForPage(row.Interface())
 	if err != nil {
 		return err
 	}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"google.golang.org/protobuf/proto"
@@ -45,5 +46,14 @@ func TestWatchRejectsRowsWithoutKey(t *testing.T) {
 		if _, err := newWatch(0, test.text); !errors.Is(err, test.want) {
 			t.Errorf("%s: got %v, want %v", name, err, test.want)
 		}
+	}
+}
+
+func TestFaultsReachPagesWithoutStrayWords(t *testing.T) {
+	const text = "pool n1/data: is frozen"
+	stray := func() *pb.Fault { return &pb.Fault{Message: text + ": " + cairn.ErrPrecondition.Error()} }
+	data, err := marshalForPage(&pb.Share{Fault: stray(), Replicas: []*pb.Replica{{Fault: stray()}}})
+	if got := strings.Count(string(data), text+`"`); err != nil || got != 2 {
+		t.Errorf("got %s, %v; want two faults that end after their reason", data, err)
 	}
 }
