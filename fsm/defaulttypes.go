@@ -43,24 +43,31 @@ func describeDefaultScope(project cairn.ProjectID) string {
 	return "project " + string(project)
 }
 
-// takeOverDefaults removes the entries of next.DefaultFor from the other types of its format. Their
-// revisions rise, so that an update that was built from an older row cannot bring an entry back.
+// takeOverDefaults removes the entries of next.DefaultFor from the other types of its format.
 func (tx *Tx) takeOverDefaults(next *cairn.ShareType) {
 	if len(next.DefaultFor) == 0 {
 		return
 	}
-	isTaken := func(project cairn.ProjectID) bool { return slices.Contains(next.DefaultFor, project) }
 	for _, old := range slices.Collect(tx.Types()) {
-		if old.Format != next.Format || old.ID() == next.ID() || !slices.ContainsFunc(old.DefaultFor, isTaken) {
-			continue
+		if old.Format == next.Format && old.ID() != next.ID() {
+			tx.removeDefaults(old, next.DefaultFor...)
 		}
-		row := *old
-		row.StoredID, row.Revision = old.ID(), old.Revision+1
-		row.OptionalReplicas = old.Replication == cairn.ReplicationNone && tx.OffersReplicas(old)
-		if row.DefaultFor = slices.DeleteFunc(slices.Clone(old.DefaultFor), isTaken); len(row.DefaultFor) == 0 {
-			row.DefaultFor = nil
-		}
-		putRow(tx, tx.types, &row)
-		tx.emitEvent("type.updated", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
 	}
+}
+
+// removeDefaults removes projects from the type's DefaultFor. Its revision rises, so that an update
+// that was built from an older row cannot bring an entry back.
+func (tx *Tx) removeDefaults(old *cairn.ShareType, projects ...cairn.ProjectID) {
+	isRemoved := func(project cairn.ProjectID) bool { return slices.Contains(projects, project) }
+	if !slices.ContainsFunc(old.DefaultFor, isRemoved) {
+		return
+	}
+	row := *old
+	row.StoredID, row.Revision = old.ID(), old.Revision+1
+	row.OptionalReplicas = old.Replication == cairn.ReplicationNone && tx.OffersReplicas(old)
+	if row.DefaultFor = slices.DeleteFunc(slices.Clone(old.DefaultFor), isRemoved); len(row.DefaultFor) == 0 {
+		row.DefaultFor = nil
+	}
+	putRow(tx, tx.types, &row)
+	tx.emitEvent("type.updated", "", cairn.Ref{Kind: cairn.KindType, Name: row.Name}, row.Name)
 }

@@ -109,6 +109,9 @@ func (c *DeleteProject) apply(tx *Tx) (string, error) {
 			putRow(tx, tx.users, &row)
 		}
 	}
+	for _, t := range slices.Collect(tx.Types()) {
+		tx.removeDefaults(t, c.ID)
+	}
 	tx.removeUserGroups(c.ID)
 	tx.removeProjectTokens("", c.ID)
 	removeRow(tx, tx.projects, string(c.ID))

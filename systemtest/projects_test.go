@@ -55,6 +55,11 @@ func TestCurrentProjectAndDefaultTypes(t *testing.T) {
 		{line: "backup delete offsite docs@1", code: exitUsage, stderr: "would act on the current project team"},
 		{line: "apply -f - --prune --yes", stdin: "shares: []", code: exitUsage, stderr: "project is missing.*current project team"},
 		{line: "snapshot list docs -o name", stdout: "before"},
+		{line: "project create old"},
+		{line: "project use old", stdout: "^old\n$"},
+		{line: "project delete old", stderr: "is no longer the current project"},
+		{line: "project use", stdout: "^default\n$"},
+		{line: "project use team"},
 		{line: "project use --unset", stdout: "^default\n$"},
 		{line: "snapshot list docs -o name", stdout: "^$"},
 

@@ -71,6 +71,21 @@ func TestDefaultTypeStaysUsable(t *testing.T) {
 	}
 }
 
+func TestDeletedProjectHasNoDefaultType(t *testing.T) {
+	c := newPairCluster(t)
+	projects := c.adminClient().Projects()
+	if _, err := projects.CreateProject(t.Context(), &pb.CreateProjectRequest{Project: &pb.Project{Name: "old"}}); err != nil {
+		t.Fatal(err)
+	}
+	c.makeDefault(cairn.PairType, "old", "web")
+	if _, err := projects.DeleteProject(t.Context(), &pb.DeleteProjectRequest{Project: "old"}); err != nil {
+		t.Fatal(err)
+	}
+	if got := c.machine.View().Type(cairn.PairType).DefaultFor; !slices.Equal(got, []cairn.ProjectID{"web"}) {
+		t.Errorf("the type is the default of %v, want only web", got)
+	}
+}
+
 func TestProtectingTypesFollowTheNodes(t *testing.T) {
 	c := newTestCluster(t, 3)
 	for _, step := range []struct {

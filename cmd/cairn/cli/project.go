@@ -164,7 +164,9 @@ operators and administrators can manage them. If it has any, the command needs a
 			if err != nil {
 				return err
 			}
-			r.printIfDryRun("delete project %s%s", name, remains)
+			if !r.printIfDryRun("delete project %s%s", name, remains) {
+				r.forgetDeletedProject(name)
+			}
 			return r.print(newMessageResult(name, "project "+name+" "+r.verbOrDryRunText("deleted"), resp))
 		},
 	})

@@ -132,6 +132,23 @@ func (r *runner) storeCurrentProject(project string) error {
 	return nil
 }
 
+// forgetDeletedProject removes the choice if it is that project. It only warns of a failure, because
+// the deletion has succeeded.
+func (r *runner) forgetDeletedProject(project string) {
+	current, err := r.loadCurrentProject(r.config)
+	if err == nil && current != project {
+		return
+	}
+	if err == nil {
+		err = r.storeCurrentProject("")
+	}
+	if err != nil {
+		r.notef("warning: %v", err)
+		return
+	}
+	r.notef("project %s: is no longer the current project", project)
+}
+
 // writeCurrentProject replaces the file atomically, or removes it if project is "".
 func writeCurrentProject(path, project string) (err error) {
 	switch {
