@@ -76,7 +76,7 @@ func (c *cluster) restartWith(s *local.Server, program string) {
 	c.mustSucceed(c.Revive(c.t.Context(), s))
 }
 
-// testRollingUpgrade follows docs/operations/nodes.md to upgrade two of three servers one at a time,
+// testRollingUpgrade follows docs/upgrading.md to upgrade two of three servers one at a time,
 // downgrades them, and then upgrades all three. Clients write throughout, and no write may fail.
 // New features become available once the last node is upgraded, after which a downgrade is
 // impossible.
