@@ -78,7 +78,8 @@ func describeExpectedValue(path []string) string {
 			kind = kind.Elem()
 		}
 		if kind.Kind() == reflect.Map {
-			return `text in quotes`
+			kind = kind.Elem()
+			continue
 		}
 		field, ok := fieldByTOMLKey(kind, part)
 		if !ok {

@@ -139,6 +139,7 @@ func TestConfigErrorMessages(t *testing.T) {
 	for name, c := range map[string]struct{ config, want string }{
 		"number for a duration":   {goodConfig + "[gateway]\nwait = 15\n", `:8: gateway.wait: want a duration in quotes, such as "15s"`},
 		"text for a number":       {goodConfig + "reserved_percent = \"10\"\n", `:7: pool.reserved_percent: want a whole number without quotes, such as 10`},
+		"text in a named section": {"data_dir = \"/d\"\n[backup.nas]\nmembers = \"yes\"\n", `:3: backup.nas.members: want true or false, without quotes`},
 		"text for a boolean":      {"data_dir = \"/d\"\n[nfs]\nserver = \"ganesha\"\nignore_size = \"yes\"\n", `:4: nfs.ignore_size: want true or false, without quotes`},
 		"text for a list":         {"data_dir = \"/d\"\nseeds = \"n2:7450\"\n", `:2: seeds: want a list of addresses, such as ["10.0.0.2:7450", "10.0.0.3:7450"]`},
 		"number for a label":      {"data_dir = \"/d\"\n[labels]\nrack = 7\n", `:3: labels.rack: want text in quotes`},
