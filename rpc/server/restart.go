@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -76,7 +77,7 @@ func (s *nodeService) RestartNode(ctx context.Context, req *pb.RestartNodeReques
 	if err != nil {
 		return nil, err
 	}
-	if obstacle := s.findRestartObstacle(v); obstacle != "" {
+	if obstacle := cmp.Or(s.findRestartObstacle(v), findLockedShare(v, n.ID)); obstacle != "" {
 		return nil, fmt.Errorf("node %s: cannot restart now: %s; try again when that has ended: %w", n.Name, obstacle, cairn.ErrBusy)
 	}
 	if impact := s.describeRestartImpact(ctx, v, n); len(impact) > 0 && !req.GetAllowInterruptions() {
@@ -125,6 +126,20 @@ func (s *Server) findRestartObstacle(v *fsm.View) string {
 	for _, c := range slices.AppendSeq(quorumConditions(v, s.cfg.Membership.Status(), s.cfg.Self, true, true), placement.Conditions(v)) {
 		if handover.DelaysRestart(c.Reason, c.Health) {
 			return c.Resource.String() + ": " + c.Message
+		}
+	}
+	return ""
+}
+
+// findLockedShare returns why a share that the node should hand over cannot be promoted now, or "".
+// A restart would fail it over.
+func findLockedShare(v *fsm.View, node cairn.NodeID) string {
+	for _, s := range sharesOnNode(v, node) {
+		if r := v.Replica(s.Active); r == nil || r.Node != node || s.Deleted() || !handover.CanHandOverAtStop(v, s, node) {
+			continue
+		}
+		if err := v.CheckLocks(s.ID, cairn.TaskPromote); err != nil {
+			return cairn.TrimSentinels(err.Error())
 		}
 	}
 	return ""

@@ -7,6 +7,7 @@ import (
 	"os"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cmd/cairn/internal/cleanstop"
 	"github.com/cairn-storage/cairn/cmd/cairn/internal/restart"
 	"github.com/cairn-storage/cairn/fsm"
 	peerv1 "github.com/cairn-storage/cairn/rpc/pb/cairn/peer/v1"
@@ -36,7 +37,10 @@ func (n *Node) allowRestart(ctx context.Context, supervisor Supervisor, read fun
 	n.restarts.Program = supervisor.program
 	n.restarts.Stop = func() {
 		n.logger.Info("restart: requested; the server hands its roles over, and starts the installed program")
-		stop()
+		go func() {
+			defer stop()
+			cleanstop.HandOverBeforeRestart(ctx, n.member, n.logger)
+		}()
 	}
 	if !supervisor.restartsServer && os.Geteuid() == 0 && !runsResize2fs(n.config) {
 		n.restarts.CheckProcess = func() error {

@@ -50,6 +50,25 @@ type stop struct {
 	logger *slog.Logger
 	tried  map[attempt]bool
 	load   map[cairn.NodeID]int // number of shares that each node serves or has been given
+	// deadline is nil unless progress extends the timeouts. It ends the handover when it fires.
+	deadline *time.Timer
+}
+
+func newStop(member Member, logger *slog.Logger) *stop {
+	return &stop{Member: member, self: member.Status().Node, logger: logger, tried: make(map[attempt]bool)}
+}
+
+// HandOverBeforeRestart hands the shares over for as long as that makes progress. It precedes Run if
+// the server restarts itself, because no supervisor is waiting then.
+func HandOverBeforeRestart(ctx context.Context, member Member, logger *slog.Logger) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	s := newStop(member, logger)
+	s.deadline = time.AfterFunc(timeout, cancel)
+	defer s.deadline.Stop()
+	if err := s.handOverShares(ctx); err != nil {
+		logger.Warn("restart: the handover has ended early; the stop tries again", "error", err)
+	}
 }
 
 // Run returns when the server may exit. The node must keep serving until then.
@@ -58,7 +77,7 @@ func Run(ctx context.Context, member Member, logger *slog.Logger) {
 	if len(status.Members) < 2 {
 		return
 	}
-	s := &stop{Member: member, self: status.Node, logger: logger, tried: make(map[attempt]bool)}
+	s := newStop(member, logger)
 	hostsDeadline := time.Now().Add(hostsTimeout)
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()

@@ -223,3 +223,42 @@ func TestCleanStop(t *testing.T) {
 		})
 	}
 }
+
+// TestRestartHandsOverManyShares has four rounds of promotions, each of which takes 20 s.
+func TestRestartHandsOverManyShares(t *testing.T) {
+	const shares, promotionTime = 4 * maxPromotions, 20 * time.Second
+	for name, test := range map[string]struct {
+		run          func(context.Context, Member, *slog.Logger)
+		hangs        bool
+		wantRemained int
+		takes        time.Duration
+	}{
+		"restart":          {run: HandOverBeforeRestart, takes: 4 * promotionTime},
+		"promotions hang":  {run: HandOverBeforeRestart, hangs: true, wantRemained: shares, takes: timeout},
+		"stop by a signal": {run: Run, wantRemained: shares - maxPromotions, takes: promotionTime},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				f, startedAt := newFixture(t), time.Now()
+				for i := range shares - 1 {
+					f.addShare(fmt.Sprint("b", i), cairn.FailoverAuto, cairn.ProtocolWebDAV)
+				}
+				f.act = func(task *cairn.Task) {
+					if !test.hangs && time.Since(time.Unix(0, task.StartedAt)) >= promotionTime {
+						f.reportReplicas(task.Share)
+					}
+				}
+				test.run(t.Context(), f, slog.New(slog.DiscardHandler))
+				remained, view := 0, f.machine.View()
+				for s := range view.Shares("") {
+					if view.Replica(s.Active).Node == "n1" {
+						remained++
+					}
+				}
+				if took := time.Since(startedAt).Truncate(5 * time.Second); remained != test.wantRemained || took != test.takes {
+					t.Errorf("%d shares remain after %s, want %d after %s", remained, took, test.wantRemained, test.takes)
+				}
+			})
+		})
+	}
+}

@@ -31,7 +31,8 @@ func attemptOf(s *cairn.Share, target cairn.NodeID) attempt {
 
 // handOverShares promotes standbys until nothing is left to wait for.
 func (s *stop) handOverShares(ctx context.Context) error {
-	if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
+	fewest := s.countRemainingShares()
+	if fewest == 0 {
 		return nil
 	}
 	s.load = policy.CountRoles(s.Machine().View())
@@ -43,10 +44,14 @@ func (s *stop) handOverShares(ctx context.Context) error {
 			return ctx.Err()
 		}
 		// Check before the read, which is slow if the leader has exited.
-		if served, promotions := s.listShares(s.Machine().View()); len(served)+promotions == 0 {
+		if s.countRemainingShares() == 0 {
 			return nil
 		}
 		isWaiting, err := true, s.reportAndCatchUp(ctx)
+		if remaining := s.countRemainingShares(); remaining < fewest && s.deadline != nil {
+			fewest, startedAt = remaining, time.Now()
+			s.deadline.Reset(timeout)
+		}
 		if err == nil {
 			isWaiting, err = s.startPromotions(ctx, time.Since(startedAt))
 		}
@@ -61,6 +66,11 @@ func (s *stop) handOverShares(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+func (s *stop) countRemainingShares() int {
+	served, promotions := s.listShares(s.Machine().View())
+	return len(served) + promotions
 }
 
 // listShares returns the shares of this node that a stop would fail over or whose group snapshot it
