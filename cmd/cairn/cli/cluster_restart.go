@@ -90,6 +90,10 @@ func (r *rollingRestart) run(ctx context.Context) error {
 	if err := r.setState(ctx, nodes, restart.None); err != nil {
 		return err
 	}
+	if len(due)+len(old) == 0 {
+		_, err = fmt.Fprintln(r.Stdout, "no node was restarted, because an interrupted restart was already complete; repeat the command to restart all")
+		return err
+	}
 	if len(nodes) > 1 {
 		r.notef("to spread the shares and volumes over the nodes again, run: %s", r.suggestCommand("cairn rebalance --roles"))
 	}

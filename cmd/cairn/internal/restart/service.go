@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/google/uuid"
 
@@ -30,6 +31,10 @@ const (
 // stateFile is in the data directory during a rolling restart. It has the ID of the run that must end.
 const stateFile = "restart"
 
+// doneLifetime is how long an interrupted rolling restart can be continued. A later one has another
+// reason, such as a new Samba, which the server cannot see.
+const doneLifetime = 24 * time.Hour
+
 // Member is the node's member of the cluster.
 type Member interface {
 	Announced() bool
@@ -43,7 +48,7 @@ type Service struct {
 	Program *Program
 	// CheckProcess returns an error if this process cannot start the next server. It may be nil.
 	CheckProcess func() error
-	// Stop begins a clean stop.
+	// Stop begins a clean stop, and does not wait for it.
 	Stop func()
 
 	dataDir, run string
@@ -109,13 +114,20 @@ func (s *Service) writeState(state string) error {
 }
 
 func (s *Service) readState() (string, error) {
-	switch run, err := os.ReadFile(filepath.Join(s.dataDir, stateFile)); {
-	case errors.Is(err, fs.ErrNotExist):
+	path := filepath.Join(s.dataDir, stateFile)
+	info, err := os.Stat(path)
+	if errors.Is(err, fs.ErrNotExist) {
 		return None, nil
+	} else if err != nil {
+		return "", err
+	}
+	switch run, err := os.ReadFile(path); {
 	case err != nil:
 		return "", err
 	case string(run) == s.run:
 		return Due, nil
+	case time.Since(info.ModTime()) > doneLifetime:
+		return None, nil
 	}
 	return Done, nil
 }
