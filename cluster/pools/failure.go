@@ -3,6 +3,7 @@ package pools
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -53,8 +54,29 @@ func (p *Pool) Fault() cairn.Fault {
 		return cairn.Fault{}
 	}
 	fault := DescribeFailure(*failure)
-	if p.MissingDiskError() != nil && !p.isClosing.Load() {
-		fault.Message += "; the server has closed it, so it can be unmounted"
+	if missing := p.MissingDiskError(); missing != nil && !p.isClosing.Load() {
+		// A repaired disk that is rejected must not look as if it were still dead.
+		fault.Message += "; the server has closed it, so it can be unmounted; now its " + strings.TrimSuffix(missing.Error(), ": "+cairn.ErrUnavailable.Error())
 	}
 	return fault
+}
+
+// reasonInterval limits how often a new reason for a missing disk is published.
+const reasonInterval = 15 * time.Second
+
+// WatchMissingDisk calls changed whenever the disk is missing for another reason, such as an
+// outdated copy in place of an empty mount point. It returns when the disk is available or ctx is done.
+func (p *Pool) WatchMissingDisk(ctx context.Context, changed func()) {
+	for last := p.MissingDiskError(); last != nil; {
+		select {
+		case <-time.After(reasonInterval):
+		case <-ctx.Done():
+			return
+		}
+		next := p.MissingDiskError()
+		if next != nil && next.Error() != last.Error() {
+			changed()
+		}
+		last = next
+	}
 }

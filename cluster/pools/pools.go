@@ -28,6 +28,8 @@ type Config struct {
 	// IsAdded means that a command added the pool. The pool then exists already, and never prevents
 	// a start, because only a running server can remove it.
 	IsAdded bool
+	// Mount mounts the disk before Open, unless it has failed while the server ran. It may be nil.
+	Mount func(context.Context) error
 	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
 	// it.
 	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)
@@ -96,6 +98,15 @@ func (p *Pool) checkMounted() error {
 }
 
 func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {
+	if p.Config.Mount != nil {
+		if err := p.Config.Mount(ctx); err != nil {
+			return nil, err
+		}
+	}
+	return p.openMountedDriver(ctx, used)
+}
+
+func (p *Pool) openMountedDriver(ctx context.Context, used bool) (drivers.Pool, error) {
 	driver, err := p.Config.Open(ctx, p.ID, used)
 	if err != nil {
 		return nil, err

@@ -22,6 +22,7 @@ func (n *Node) WatchPool(ctx context.Context, p *pools.Pool) {
 	changed := func() { signal(n.poolChanged) }
 	running.Go(func() { pools.Set{p}.RunProbes(ctx, n.config.Patience, changed, n.config.Logger) })
 	for {
+		running.Go(func() { p.WatchMissingDisk(ctx, n.Republish) })
 		pools.Set{p}.AwaitMissingDisks(ctx, func(*pools.Pool) {
 			n.config.Logger.Info("pool is available again", "pool", p.Config.Name)
 			n.Replicas.SetPool(p.ID, p.Driver())

@@ -118,12 +118,13 @@ func (m *Manager) Open(ctx context.Context) error {
 func (m *Manager) newPoolConfig(spec Spec) pools.Config {
 	return pools.Config{
 		Name: spec.Name, Driver: spec.Driver, Path: spec.Path(), IsAdded: spec.Storage.IsAdded,
-		Open: func(ctx context.Context, id cairn.PoolID, wasUsed bool) (drivers.Pool, error) {
-			if spec.Storage.UUID != "" {
-				if err := newpool.Mount(ctx, tool.NewMachine(), lvm.LocalDisks, spec.Storage.UUID, spec.Path()); err != nil {
-					return nil, err
-				}
+		Mount: func(ctx context.Context) error {
+			if spec.Storage.UUID == "" {
+				return nil
 			}
+			return newpool.Mount(ctx, tool.NewMachine(), lvm.LocalDisks, spec.Storage.UUID, spec.Path())
+		},
+		Open: func(ctx context.Context, id cairn.PoolID, wasUsed bool) (drivers.Pool, error) {
 			return m.Host.OpenDriver(ctx, id, spec, wasUsed)
 		},
 	}
