@@ -18,7 +18,7 @@ const netlinkTimeout = 10 * time.Second
 // Socket is one end of a TCP connection.
 type Socket struct {
 	Local, Remote netip.AddrPort
-	Inode         uint32
+	UID, Inode    uint32
 
 	family, state uint8
 	id            socketID
@@ -46,8 +46,8 @@ type (
 	diagReply struct {
 		Family, State, _, _ uint8
 		ID                  socketID
-		_                   [4]uint32
-		Inode               uint32
+		_                   [3]uint32
+		UID, Inode          uint32
 	}
 )
 
@@ -74,7 +74,7 @@ func listSockets(states uint32) (all []Socket, _ error) {
 			}
 			all = append(all, Socket{
 				Local: r.endpoint(r.ID.Local, r.ID.LocalPort), Remote: r.endpoint(r.ID.Remote, r.ID.RemotePort),
-				Inode: r.Inode, family: family, state: r.State, id: r.ID,
+				UID: r.UID, Inode: r.Inode, family: family, state: r.State, id: r.ID,
 			})
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"syscall"
 
 	"github.com/cairn-storage/cairn/drivers/fence"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 func bindAddress(ctx context.Context, a address) (io.Closer, error) {
@@ -41,9 +42,15 @@ func isBoundByServer(a address, dataDir string) bool {
 	return slices.ContainsFunc(append(childPIDs(pid), pid), func(pid int) bool {
 		listens, err := fence.Listens(uint16(number), pid)
 		// Only root can inspect a server that has disabled core dumps. A witness checks itself
-		// without root before a restart, and must assume that it has the port.
-		return listens || errors.Is(err, fs.ErrPermission)
+		// without root before a restart, and has a user of its own.
+		return listens || errors.Is(err, fs.ErrPermission) && !hasListenerOfOtherUser(uint16(number), os.Geteuid())
 	})
+}
+
+// hasListenerOfOtherUser is false if the kernel cannot list the sockets.
+func hasListenerOfOtherUser(port uint16, uid int) bool {
+	listeners, _ := rawnet.ListListeners()
+	return slices.ContainsFunc(listeners, func(s rawnet.Socket) bool { return s.Local.Port() == port && int(s.UID) != uid })
 }
 
 // childPIDs returns the IDs of a process's children, such as smbd.
