@@ -210,7 +210,7 @@ func (r *runner) checkCurrentProjectIsMeant(ctx context.Context, s commandSpec, 
 			if len(others) > 0 {
 				return usagef("%s: may mean that of project %s, but the current project is %s"+advice, ref, namelist.Join(others), r.currentProject)
 			}
-		} else if s.features&withConfirm != 0 || slices.Contains(removingVerbs, s.use) {
+		} else if s.features&withConfirm != 0 || slices.Contains(removingVerbs, s.use) || s.use == "restore-files" {
 			return usagef("%s: would act on the current project %s"+advice, s.use, r.currentProject)
 		}
 	}
@@ -231,6 +231,15 @@ func (r *runner) checkRoleScopeIsMeant(cmd *cobra.Command, user, role string) er
 		return err
 	}
 	return usagef("user %s: the current project does not apply to roles; add --project %s, or --project '' for none, which lets a reader see all projects", user, current)
+}
+
+// checkAllProjectsAreMeant stops a change of all projects that may be meant for the current one.
+func (r *runner) checkAllProjectsAreMeant(ref string) error {
+	current, err := r.loadCurrentProject(r.config)
+	if err != nil || current == "" {
+		return err
+	}
+	return usagef("%s: the current project does not apply; add --project %s, or --project '*' for all projects", ref, current)
 }
 
 // subjectOf returns KIND/NAME of the share, volume or group that the first argument names, or "".

@@ -165,7 +165,7 @@ cairn quota set team-a --shares 20 --size 1TiB --snapshots unlimited
 cairn quota set team-a --volumes 10 --volume-size 500GiB
 cairn quota set team-a --user ann --size 100GiB --max-share-size 20GiB
 cairn quota set --defaults --shares 50 --volumes 50`,
-		features:     withOutput | withDryRun | withProjectArg,
+		features:     withOutput | withDryRun,
 		namedProject: func(args []string) string { return trimKindPrefix(cairn.KindQuota, strings.Join(args, "")) },
 		run: func(ctx context.Context, r *runner, args []string) error {
 			if options.defaults == (len(args) > 0) {

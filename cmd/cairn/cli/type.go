@@ -173,6 +173,11 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 				in.Private = &private
 			}
 			target := trimKindPrefix(cairn.KindType, args[0])
+			if flags.Changed("default") && project == "" {
+				if err := r.checkAllProjectsAreMeant("type/" + target); err != nil {
+					return err
+				}
+			}
 			switch scope := []string{cmp.Or(project, string(cairn.EveryProject))}; {
 			case isDefault:
 				in.AddDefaultFor = scope
