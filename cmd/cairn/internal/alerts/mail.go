@@ -26,6 +26,9 @@ var (
 	errMailRejected  = errors.New("mail from this node is rejected")
 )
 
+// errOthersAccepted marks the rejection of a recipient by a server that has accepted another one.
+var errOthersAccepted = errors.New("other recipients are accepted")
+
 // mailer sends messages through an SMTP server.
 type mailer struct {
 	route    cairn.MailRoute
@@ -66,18 +69,31 @@ func (r mailer) send(ctx context.Context, m *Message) error {
 // checkEnvelope starts a mail to each recipient, and cancels it. Postfix judges a client's address and
 // name only at RCPT TO, so a greeting and a login do not show that this node can send.
 func (r mailer) checkEnvelope(session *smtp.Client) error {
+	for i, to := range r.route.To {
+		err := r.checkRecipient(session, to)
+		if err == nil {
+			continue
+		}
+		// Only one more is tried, because a server counts the rejections.
+		if errors.Is(err, errMailRejected) && (i > 0 || len(r.route.To) > 1 && session.Reset() == nil && r.checkRecipient(session, r.route.To[1]) == nil) {
+			return fmt.Errorf("%w; %w", err, errOthersAccepted)
+		}
+		return err
+	}
+	return nil
+}
+
+func (r mailer) checkRecipient(session *smtp.Client, to string) error {
 	toPath := func(address string) string { return (&netmail.Address{Address: address}).String() }
-	for _, to := range r.route.To {
-		err := session.Mail(toPath(r.route.From))
-		if err == nil {
-			err = session.Rcpt(toPath(to))
-		}
-		if err == nil {
-			err = session.Reset()
-		}
-		if err != nil {
-			return fmt.Errorf("SMTP server %s: recipient %s: %w", r.route.Server, to, classifyResponse(err))
-		}
+	err := session.Mail(toPath(r.route.From))
+	if err == nil {
+		err = session.Rcpt(toPath(to))
+	}
+	if err == nil {
+		err = session.Reset()
+	}
+	if err != nil {
+		return fmt.Errorf("SMTP server %s: recipient %s: %w", r.route.Server, to, classifyResponse(err))
 	}
 	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"net/textproto"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/internal/testkit/smtptest"
@@ -82,6 +84,38 @@ func TestRejectedRecipientBlocksNoOther(t *testing.T) {
 		if got := server.Next(t).Headers["Subject"]; got != subject || s.pending != nil || !strings.Contains(fmt.Sprint(w.rejectErr), "550") {
 			t.Errorf("got %q, want %q; pending: %v; error: %v", got, subject, s.pending, w.rejectErr)
 		}
+	}
+}
+
+func TestOthersLearnOfFailingAlertsDespiteRejectedRecipient(t *testing.T) {
+	server := smtptest.Start(t, cairn.MailNoTLS)
+	failing := []cairn.Condition{newCondition(cairn.KindNode, "n1", cairn.HealthDegraded, cairn.LoopAlert.Reason())}
+	for name, test := range map[string]struct {
+		to         []string
+		isReported bool
+	}{
+		"first": {[]string{"unknown@example.com", "ann@example.com"}, true},
+		"last":  {[]string{"ann@example.com", "unknown@example.com"}, true},
+		"only":  {[]string{"unknown@example.com"}, false},
+		"all":   {[]string{"unknown@example.com", "unknown@example.org"}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newTestMailer(server, cairn.MailNoTLS)
+			r.route.To = test.to
+			w := &worker{service: newTestService(), send: r.send}
+			w.contact(t.Context(), 0)
+			checkErr := w.err
+			synctest.Test(t, func(t *testing.T) {
+				s, o := &stream{reported: problems{}}, &Observation{HasQuorum: true, Health: func() Health { return Health{Conditions: failing} }}
+				for range time.Minute / pollInterval {
+					w.prepare(s, o, failing, true)
+					time.Sleep(pollInterval)
+				}
+				if checkErr == nil || (s.pending != nil) != test.isReported {
+					t.Errorf("the check returns %v, and the message is %v; want an error, and a message: %t", checkErr, s.pending, test.isReported)
+				}
+			})
+		})
 	}
 }
 

@@ -199,7 +199,7 @@ func (w *worker) prepare(s *stream, o *Observation, conditions []cairn.Condition
 	if !o.HasQuorum { // No problem is known to have ended.
 		maps.Copy(current, s.reported)
 	}
-	if w.err != nil || time.Since(w.failedAt) < ownFailureTime {
+	if (w.err != nil || time.Since(w.failedAt) < ownFailureTime) && !errors.Is(w.err, errOthersAccepted) {
 		maps.DeleteFunc(current, func(k key, p cairn.Problem) bool {
 			return p.Reason == cairn.LoopAlert.Reason() && s.reported[k].Count == 0
 		})
