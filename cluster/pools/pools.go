@@ -28,7 +28,8 @@ type Config struct {
 	// IsAdded means that a command added the pool. The pool then exists already, and never prevents
 	// a start, because only a running server can remove it.
 	IsAdded bool
-	// Mount mounts the disk before Open, unless it has failed while the server ran. It may be nil.
+	// Mount, if not nil, precedes Open until it has succeeded once. After that, a disk is unmounted
+	// only because the operator wants to repair or remove it.
 	Mount func(context.Context) error
 	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
 	// it.
@@ -44,6 +45,7 @@ type Pool struct {
 	realPath   atomic.Value // Config.Path without symbolic links; set before the driver is available
 	lastUse    lastUseStore // nil if the pool has no disk; set like realPath
 	storage    atomic.Pointer[storage]
+	wasMounted atomic.Bool                              // Config.Mount has succeeded
 	isClosing  atomic.Bool                              // CloseFailedDisk has not finished
 	isReplaced atomic.Bool                              // its Probe has yet to forget the old disk
 	wasMissing bool                                     // the disk was missing when Set.Drivers was called
@@ -98,15 +100,12 @@ func (p *Pool) checkMounted() error {
 }
 
 func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {
-	if p.Config.Mount != nil {
+	if p.Config.Mount != nil && !p.wasMounted.Load() {
 		if err := p.Config.Mount(ctx); err != nil {
 			return nil, err
 		}
+		p.wasMounted.Store(true)
 	}
-	return p.openMountedDriver(ctx, used)
-}
-
-func (p *Pool) openMountedDriver(ctx context.Context, used bool) (drivers.Pool, error) {
 	driver, err := p.Config.Open(ctx, p.ID, used)
 	if err != nil {
 		return nil, err

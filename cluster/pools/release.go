@@ -54,8 +54,8 @@ func (p *Pool) CloseFailedDisk(ctx context.Context, closeReplicas func(context.C
 	p.isClosing.Store(true)
 	p.storage.Store(openStorageAsync(ctx, true, func(ctx context.Context, used bool) (drivers.Pool, error) {
 		select {
-		case <-closed: // The operator unmounts the disk to repair or remove it, so it is not mounted again.
-			return p.openMountedDriver(ctx, used)
+		case <-closed:
+			return p.openDriver(ctx, used)
 		case <-ctx.Done():
 			_ = closeOld() // The server stops, and the disk has failed.
 			return nil, ctx.Err()
