@@ -45,6 +45,9 @@ func testUpgradeMirroredShare(t *testing.T, earlier string) {
 		backup := c.awaitBackup("team")
 
 		for _, server := range c.Servers() {
+			if o := c.runCLI("protocol", "enable", "nfs", "max_version=4.1"); o.code == 0 {
+				t.Fatalf("%s is accepted, although %s does not know that key", o.command, server.Name)
+			}
 			c.restartWith(server, current)
 			appendAndSnapshot("after-" + server.Name)
 		}

@@ -30,6 +30,9 @@ func (s settingsAPI) CheckSetting(ctx context.Context, row *cairn.Setting) error
 		return err
 	}
 	v := s.node.member.View()
+	if old := v.OutdatedNodeNames(maxVersionSince); len(old) > 0 && row.Values["max_version"] != "" {
+		return fmt.Errorf("%s: max_version is unknown to node %s; upgrade it first: %w", row.Ref(), old[0], cairn.ErrUpgrade)
+	}
 	key := changedClientKey(v.Setting(row.Section), row)
 	for share := range v.Shares("") {
 		if key != "" && string(share.Protocol) == row.Section {
