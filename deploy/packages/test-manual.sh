@@ -62,10 +62,10 @@ up 1
 page forget | sed 's/$/ --yes/' | on n1
 
 step "all data directories are lost"
-on n1 <<<'systemctl stop cairn; rm -r /var/lib/cairn'
+on n1 <<<'systemctl disable --now cairn; rm -r /var/lib/cairn' # as on a new system
 saved=$(cd "$work/n1/mnt/backup" && ls)
 page restore | sed "s/berlin-[^ ]*\.cairn/$saved/; s/--node/--yes --passphrase-file \/etc\/cairn\/passphrase --node/; s/^export/# &/" | on n1
-on n1 <<<'install -D -m 600 /var/lib/cairn-restored.toml ~/.config/cairn/config.toml'
+on n1 <<<'systemctl is-enabled cairn; install -D -m 600 /var/lib/cairn-restored.toml ~/.config/cairn/config.toml'
 for name in n2 n3; do
   page rejoin | sed -n "s/ *# on n1$//p" | sed "s/n2/$name/" | on n1
   cp "$work/n1/root/token" "$work/$name/root"
