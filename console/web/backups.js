@@ -63,7 +63,7 @@ export const actions = defineActions('backup', {
     about: 'The volume must be detached. It returns to the backup, and keeps its ID, schedules and everything else. '
       + 'The restore reads the whole backup, which takes hours for terabytes, and a safety snapshot needs space for the data that is replaced.',
     warnsFirst: true,
-    fields: on => [nameField('Volume to overwrite', { value: bareName(on) })],
+    fields: on => [nameField('Volume to overwrite', { value: on.currentName ?? bareName(on) })],
     risk: () => 'The data of the volume will be overwritten, after a safety snapshot',
     request: (on, { name }) => ({ repository: on.repository, id: on.backup, project: on.project, inPlace: `volume/${name}`, noWait: true }),
     cliArgs: (on, { name }) => ['backup', 'restore', ...backupArgs(on), '--in-place', ...flag('--as', name !== bareName(on) && (name || 'NAME')), ...on.flags],
@@ -83,8 +83,9 @@ const formatData = ({ empty, bytes }) => (empty ? 'empty' : bytes ? formatSize(b
 
 const renderCreated = backup => h('time', { datetime: backup.createdAt }, formatTime(backup.createdAt));
 
-const renderButtons = (session, backup) => [actions.restore, backup.share.startsWith('volume/') && actions.restoreInPlace, actions.delete].filter(Boolean).map(action => actionButton(session, action, {
-  name: withKind(backup.share), backup: backup.id, repository: backup.repository, project: backup.project, flags: projectFlag(session, backup.project),
+// currentName is the name of the backup's volume, if the page knows it. Another volume may have taken its old name.
+const renderButtons = (session, backup, currentName = undefined) => [actions.restore, backup.share.startsWith('volume/') && actions.restoreInPlace, actions.delete].filter(Boolean).map(action => actionButton(session, action, {
+  name: withKind(backup.share), currentName, backup: backup.id, repository: backup.repository, project: backup.project, flags: projectFlag(session, backup.project),
 }));
 
 const renderWarnings = list => (list?.warnings ?? []).map(warning => h('p', list.unreadableRepositories ? { class: 'fault', role: 'alert' } : { class: 'notice' }, formatError(warning)));
@@ -95,7 +96,7 @@ export const backupsLookup = project => ({ call: 'BackupService/ListBackups', re
 /**
  * renderBackupsOf shows the newest backups of one share or volume.
  * @param {import('./login.js').Session} session
- * @param {{id: string}} share
+ * @param {{id: string, name: string}} share
  * @param {{value: any, error: ?{message: string}}} answer the response to backupsLookup
  */
 export function renderBackupsOf(session, share, answer) {
@@ -104,7 +105,7 @@ export function renderBackupsOf(session, share, answer) {
   return [
     renderError(answer), warnings,
     newest.length > 0 ? renderTable('Backups', ['Created', 'Repository', 'ID', 'Data', 'Verified', 'Actions'], newest.slice(0, MAX_BACKUPS).map(backup => [
-      renderCreated(backup), backup.repository, backupLink(session, backup), formatData(backup), renderVerification(backup), renderButtons(session, backup)]))
+      renderCreated(backup), backup.repository, backupLink(session, backup), formatData(backup), renderVerification(backup), renderButtons(session, backup, share.name)]))
       : !warnings.length && h('p', { class: 'empty' }, 'No backups yet.'),
     newest.length > MAX_BACKUPS && h('p', { class: 'small' }, h('a', { href: '#/backups' }, `and ${newest.length - MAX_BACKUPS} older ones`)),
   ];

@@ -54,5 +54,5 @@ function renderNodeButtons(session, { name, state, draining, retiring, witness, 
   const isDown = state !== 'up', isEmpty = !Number(replicas ?? 0);
   return [
     draining ? actions.undrain : actions.drain, !witness && !retiring && actions.retire, isDown && actions.replace, (isDown || witness || retiring && isEmpty) && actions.remove,
-  ].map(action => action && actionButton(session, action, { node: name, force: isDown && !isEmpty, isRetiring: retiring }));
+  ].map(action => action && actionButton(session, action, { node: name, witness, force: isDown && !isEmpty, isRetiring: retiring }));
 }

@@ -12,10 +12,14 @@ const needsCertificate = 'A login with a password is not enough for that: log in
 
 const dryRun = { mutation: { dryRun: true } };
 
-/** @param {{token: string, expiresAt: string}} answer */
-const renderJoinCommand = ({ token, expiresAt }) => [
-  h('p', {}, `Install Cairn on the machine, and run this there as root. It contains a secret, and works once, until ${formatTime(expiresAt)}:`),
-  renderCopyable(`cairn node join ${token} --start`, 'the command that joins the machine'),
+/**
+ * @param {{token: string, expiresAt: string}} answer
+ * @param {{witness?: boolean}} [replaced] the node that the machine replaces
+ */
+const renderJoinCommand = ({ token, expiresAt }, replaced) => [
+  h('p', {}, replaced && !replaced.witness ? 'Install Cairn on the machine with its old configuration, and mount its pools.' : 'Install Cairn on the machine.',
+    ` Then run this there as root. It contains a secret, and works once, until ${formatTime(expiresAt)}:`),
+  renderCopyable(`cairn node join ${token}${replaced?.witness ? ' --witness' : ''} --start`, 'the command that joins the machine'),
 ];
 
 /** @param {{staying?: string[]}} answer */
@@ -35,7 +39,7 @@ export const actions = defineActions('node', {
     fields: () => [nameField('Name', { required: false, hint: 'empty: the machine chooses it' })],
     request: (_, { name }) => ({ name }),
     cliArgs: (_, { name }) => ['node', 'token', 'create', ...flag('--name', name)],
-    after: renderJoinCommand,
+    after: answer => renderJoinCommand(answer),
   },
   replace: {
     minRole: 'admin', label: 'Replace', call: 'NodeService/CreateNodeToken',

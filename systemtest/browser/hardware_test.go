@@ -133,5 +133,6 @@ func (u dailyUser) testDeadNode() {
 	u.awaitText("dialog", "will be lost", "alone", "cairn node remove n3 --force")
 	u.closeDialog()
 	u.submit("Replace node n3", "cairn node token create --name n3 --rejoin")
+	u.awaitText("dialog [role=status]", "mount its pools")
 	u.awaitText("dialog [role=status] code", "cairn node join")
 }
