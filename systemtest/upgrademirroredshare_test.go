@@ -45,7 +45,7 @@ func testUpgradeMirroredShare(t *testing.T, earlier string) {
 		backup := c.awaitBackup("team")
 
 		for _, server := range c.Servers() {
-			if o := c.runCLI("protocol", "enable", "nfs", "max_version=4.1"); o.code == 0 {
+			if o := c.runCLI("protocol", "enable", "nfs", "max_version=4.1"); o.code == 0 || strings.Contains(o.stderr, "is stored") {
 				t.Fatalf("%s is accepted, although %s does not know that key", o.command, server.Name)
 			}
 			c.restartWith(server, current)
@@ -79,7 +79,7 @@ func testUpgradeMirroredShare(t *testing.T, earlier string) {
 func (s *volumeShare) testChoiceOfNFSVersion(program string) {
 	const warning = "returns empty files"
 	s.awaitOutput("status", warning)
-	s.mustRun(nil, "protocol", "enable", "nfs", "max_version=4.1")
+	s.expectOutput("protocol enable nfs max_version=4.1", exitPrecondition, "is stored, but not in effect")
 	for _, server := range s.Servers() {
 		s.restartWith(server, program)
 		s.state.awaitReplicasInSync(3)
