@@ -81,7 +81,7 @@ func TestFailingAlertReachesOtherTargets(t *testing.T) {
 	defer receiver.Close()
 	added := &cairnv1.AddAlertResponse{}
 	c.mustRun(added, "alert", "add", "pager", "--webhook", receiver.URL+"/token0", "--no-test")
-	c.expectOutput("alert test pager", exitConflict, "404")
+	c.expectOutput("alert test pager", exitPrecondition, "404")
 	c.awaitOutput("alert list", "pager .* failing")
 	c.mustRun(nil, "alert", "add", "pager", "--webhook", receiver.URL+"/token1")
 	c.awaitOutput("alert list", "pager .* active")
