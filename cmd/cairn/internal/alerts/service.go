@@ -61,8 +61,6 @@ type Service struct {
 	NextStep func(cairn.Condition) string
 	Record   func(cairn.LoopID, error)
 	Logger   *slog.Logger
-
-	tests failedTests
 }
 
 // running is the goroutine of a worker.
@@ -119,7 +117,6 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 		r.stop()
 		delete(workers, id)
 		s.Record(id, nil)
-		s.tests.record(target{id.Instance, r.updatedAt}, nil, nil)
 		if err := os.Remove(string(s.ledgerFile("alert-" + id.Instance))); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			s.Logger.Warn("alerts: the record of a former target cannot be deleted", "error", err)
 		}
@@ -127,7 +124,7 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 	for _, row := range targets {
 		if id := (cairn.LoopID{Loop: cairn.LoopAlert, Instance: row.Name}); workers[id].inbox == nil {
 			r := s.start(ctx, id, row.Ref().String(), &worker{
-				service: s, name: row.Name, updatedAt: row.UpdatedAt, kind: row.Kind, send: s.newSendFunc(row),
+				service: s, name: row.Name, kind: row.Kind, send: s.newSendFunc(row), test: s.failedTestOf(row),
 				shared: stream{ledger: rowLedger{s.Cluster, row}}, own: stream{ledger: s.ledgerFile("alert-" + row.Name)},
 			})
 			r.updatedAt = row.UpdatedAt
@@ -168,13 +165,17 @@ func (s *Service) Test(ctx context.Context, row *cairn.Alert) error {
 		ctx, cancel = context.WithDeadline(ctx, deadline.Add(-time.Second))
 		defer cancel()
 	}
-	m := s.newMessage(kindTest)
-	m.Subject += "test of alert " + row.Name
-	err := s.newSendFunc(row).attempt(ctx, m)
+	err := s.newSendFunc(row).attempt(ctx, s.newTestMessage(row.Name))
 	if row.Kind == cairn.AlertWebhook {
-		s.tests.record(target{row.Name, row.UpdatedAt}, m, err)
+		return s.failedTestOf(row).record(err)
 	}
 	return err
+}
+
+func (s *Service) newTestMessage(alert string) *Message {
+	m := s.newMessage(kindTest)
+	m.Subject += "test of alert " + alert
+	return m
 }
 
 func (s *Service) newMessage(kind string) *Message {

@@ -46,11 +46,10 @@ type stream struct {
 
 // worker serves one target. Only its own goroutine uses it, so a target that hangs delays no other.
 type worker struct {
-	service   *Service
-	name      string
-	updatedAt int64           // of the target's row
-	kind      cairn.AlertKind // empty for a webhook of the node's file
-	send      sendFunc
+	service *Service
+	name    string
+	kind    cairn.AlertKind // empty for a webhook of the node's file
+	send    sendFunc
 	// shared is the leader's stream. own has what the leader cannot report, or everything if kind is empty.
 	shared, own stream
 	term        uint64 // the term in which shared was loaded
@@ -63,6 +62,10 @@ type worker struct {
 	triedAt   time.Time
 	pause     time.Duration
 	rejectErr error // of the last message, if only some recipients got it
+
+	test     failedTest
+	testErr  error
+	testedAt time.Time
 }
 
 // step acts on an observation, and returns why the target fails.
@@ -84,9 +87,9 @@ func (w *worker) step(ctx context.Context, o *Observation) error {
 	default:
 		w.err, w.pause = nil, 0
 	}
-	testErr := w.service.tests.repeat(ctx, target{w.name, w.updatedAt}, w.send)
-	if testErr != nil {
-		w.failedAt = time.Now()
+	var testErr error
+	if w.kind == cairn.AlertWebhook {
+		testErr = w.repeatFailedTest(ctx)
 	}
 	return cmp.Or(w.err, w.rejectErr, testErr, w.own.saveErr, w.shared.saveErr)
 }

@@ -17,7 +17,7 @@ func TestWebhookFailsUntilItsTestArrives(t *testing.T) {
 		attempts     []float64 // seconds; the receiver works from second 100
 		failingUntil float64
 	}{
-		"same alert":     {updatedAt: 1, attempts: []float64{60, 120}, failingUntil: 118},
+		"same alert":     {updatedAt: 1, attempts: []float64{0, 60, 120}, failingUntil: 118},
 		"replaced alert": {updatedAt: 0},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -25,14 +25,19 @@ func TestWebhookFailsUntilItsTestArrives(t *testing.T) {
 				var attempts []float64
 				var failingUntil float64
 				start, rejected := time.Now(), errors.New("404")
-				w := &worker{service: newTestService(), name: "chat", updatedAt: 1, kind: cairn.AlertWebhook, send: func(context.Context, *Message) error {
+				service := newTestService()
+				service.Dir = t.TempDir()
+				// The worker starts after the test has failed, as after a restart.
+				if err := service.failedTestOf(&cairn.Alert{Name: "chat", UpdatedAt: test.updatedAt}).record(rejected); !errors.Is(err, rejected) {
+					t.Fatal(err)
+				}
+				w := &worker{service: service, name: "chat", kind: cairn.AlertWebhook, send: func(context.Context, *Message) error {
 					if attempts = append(attempts, time.Since(start).Seconds()); time.Since(start) < 100*time.Second {
 						return rejected
 					}
 					return nil
 				}}
-				w.own.ledger = fileLedger(t.TempDir() + "/own")
-				w.service.tests.record(target{"chat", test.updatedAt}, &Message{}, rejected)
+				w.own.ledger, w.test = service.ledgerFile("chat"), service.failedTestOf(&cairn.Alert{Name: "chat", UpdatedAt: 1})
 				for range 10 * time.Minute / pollInterval {
 					if w.step(t.Context(), &Observation{HasQuorum: true, Health: func() Health { return Health{} }}) != nil {
 						failingUntil = time.Since(start).Seconds()
