@@ -23,3 +23,23 @@ func TestMissingPoolDirectoryHasItsParentsFileSystem(t *testing.T) {
 		})
 	}
 }
+
+// /proc stands for a disk, and /proc/self for a directory on a file system other than the root's.
+func TestReplacementMustBeMountedLikeTheOldDisk(t *testing.T) {
+	for name, test := range map[string]struct {
+		old, next  string
+		isAccepted bool
+	}{
+		"mounted again":             {"/proc", "/proc", true},
+		"empty mount point":         {"/proc", "/proc/self", false},
+		"directory on another disk": {"/proc/self", "/proc/self", true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := &Pool{dataDir: t.TempDir(), Config: Config{Name: "data", Path: test.next}}
+			mustSucceed(t, recordPoolUsed(p.dataDir, Config{Name: "data", Path: test.old}))
+			if err := p.checkMounted(); (err == nil) != test.isAccepted {
+				t.Errorf("got %v, want it accepted: %t", err, test.isAccepted)
+			}
+		})
+	}
+}

@@ -93,7 +93,9 @@ func (p *Pool) checkMounted() error {
 	if own, err = isOnOwnFileSystem(p.Config.Path); err != nil {
 		return fmt.Errorf("inspect the new disk: %w: %w", err, cairn.ErrPrecondition)
 	}
-	if !own {
+	// The parent of an empty mount point may be on a file system such as /srv or /var.
+	marker, _ := os.ReadFile(filepath.Join(p.dataDir, "pools", p.Config.Name)) // WasOpenedBefore has just read it.
+	if !own || string(marker) == ownMountPoint && !isMountPoint(p.Config.Path) {
 		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", p.Config.Path, cairn.ErrPrecondition)
 	}
 	return nil

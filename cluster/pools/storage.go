@@ -186,6 +186,9 @@ func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { retur
 // if an earlier release wrote it.
 const ownFileSystem = "own file system\n"
 
+// ownMountPoint replaces ownFileSystem if that file system is mounted at the pool's directory itself.
+const ownMountPoint = "own mount point\n"
+
 // WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the
 // pool had its own file system. A node that lost its data directory and rejoined has no marker
 // file. WasOpenedBefore then consults the pools that the cluster reported at the join. Otherwise
@@ -193,7 +196,7 @@ const ownFileSystem = "own file system\n"
 func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
 	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
 	if !errors.Is(err, os.ErrNotExist) {
-		return err == nil, string(data) == ownFileSystem, err
+		return err == nil, string(data) == ownFileSystem || string(data) == ownMountPoint, err
 	}
 	id, err := cluster.DescribeIdentity(dataDir)
 	if errors.Is(err, cairn.ErrNotFound) {
@@ -233,7 +236,9 @@ func recordPoolUsed(dataDir string, config Config) error {
 	if own, err := isOnOwnFileSystem(config.Path); err != nil {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	} else if own {
-		text = ownFileSystem
+		if text = ownFileSystem; isMountPoint(config.Path) {
+			text = ownMountPoint
+		}
 	}
 	dir := filepath.Join(dataDir, "pools")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -251,6 +256,12 @@ func recordPoolUsed(dataDir string, config Config) error {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
 	return nil
+}
+
+// isMountPoint is false if the kernel cannot tell, as before Linux 5.8.
+func isMountPoint(path string) bool {
+	var stat unix.Statx_t
+	return unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }
 
 // isOnOwnFileSystem reports whether path is on a different file system than the root directory. It
