@@ -66,6 +66,7 @@ func TestCurrentProjectAndDefaultTypes(t *testing.T) {
 		{line: "project use --unset", stdout: "^default\n$"},
 		{line: "snapshot list docs -o name", stdout: "^$"},
 
+		{line: "type set mirrored --default --project shop", stderr: "warning: type/mirrored: nothing can be created"},
 		{line: "type create plain"},
 		{line: "type set plain --project team", code: exitUsage, stderr: "--project needs --default"},
 		{line: "type set plain --default --project team", stdout: `DEFAULT FOR\n.* team\n$`},

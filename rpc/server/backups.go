@@ -56,7 +56,7 @@ func (c *caller) canUseAllBackups() bool {
 // repository.
 func (s *Server) checkRepositoryAccess(c *caller, name string) error {
 	if !c.canUseAllBackups() && (name == "" || name != s.memberRepository()) {
-		return fmt.Errorf("user %s: has role %s, but repository %s is not open to members and needs operator or higher: %w", c.user.Name, c.user.Role, quoteTruncated(name), cairn.ErrDenied)
+		return fmt.Errorf("user %s: repository %s is not open to members and needs operator or higher: %w", c.user.Name, quoteTruncated(name), cairn.ErrDenied)
 	}
 	return checkRepositoryName(name)
 }

@@ -184,7 +184,7 @@ func originAdvice(c cairn.Condition, target string) string {
 }
 
 func failedPoolAdvice(pool string) string {
-	return "repair the disk of pool " + pool + "; if it is lost, unmount it (umount -l), and mount an empty one in its place; an administrator then runs: cairn pool replace " + pool
+	return "mount or repair the disk of pool " + pool + "; if it is lost, unmount it (umount -l), and mount an empty one in its place; an administrator then runs: cairn pool replace " + pool
 }
 
 // recycleBinAdvice names the share by its ID, because another share may have its name by now.

@@ -24,7 +24,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseTypeDeleted:       "an administrator can run: `cairn type create {type}`",
 	cairn.CauseProtected:         "run: `cairn {kind} set {name} --protected=false --project {project}`",
 	cairn.CauseDetachStuck:       "--now deletes it permanently",
-	cairn.CauseAttached:          "run: `cairn volume detach {volume} --host {host} --project {project}`",
+	cairn.CauseAttached:          "shut its guest down or unmount it, and if it is still attached, run: `cairn volume detach {volume} --host {host} --project {project}`",
 	cairn.CauseSnapshotAttached:  "run: `cairn snapshot detach volume/{volume} {snapshot} --host {host} --project {project}`",
 	cairn.CauseReserved:          "see: `cairn why volume/{volume} --project {project}`",
 	cairn.CauseReadOnly:          "add --read-only, or run: `cairn volume set {volume} --read-only=false --project {project}`",

@@ -71,8 +71,8 @@ func TestErrorLineSuggestsCommand(t *testing.T) {
 		err  error
 		want string
 	}{
-		"arguments":               {cairn.CauseAttached.Wrap(attached, "db", "web1", "web"), "run: `cairn volume detach db --host web1 --project web`"},
-		"safe to paste":           {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
+		"arguments":               {cairn.CauseAttached.Wrap(attached, "db", "web1", "web"), "shut its guest down or unmount it, and if it is still attached, run: `cairn volume detach db --host web1 --project web`"},
+		"safe to paste":           {cairn.CauseAttached.Wrap(attached, "db", "a b'$x", "web"), "shut its guest down or unmount it, and if it is still attached, run: `cairn volume detach db --host 'a b'\\''$x' --project web`"},
 		"missing argument":        {cairn.CauseAttached.Wrap(attached, "db"), "remove what depends on it first"},
 		"no repeatable placement": {cairn.CauseNoPoolFits.Wrap(attached, 1, "", ""), ""},
 		"placement":               {cairn.CauseNoPoolFits.Wrap(attached, 1, "gold", "smb"), "an operator can see: `cairn placement explain --size 1B --type gold --proto smb`"},

@@ -203,6 +203,9 @@ cairn type set default --backup-schedule 1d --backup-to offsite --backup-keep 14
 			if isDefault && !slices.Contains(resp.GetType().GetDefaultFor(), in.GetAddDefaultFor()[0]) {
 				return &messageError{"type/" + target + ": is not the default, because the leader's version has no such setting", cairn.ErrUpgrade}
 			}
+			if isDefault {
+				r.warnIfTypeDoesNotFit(ctx, resp.GetType())
+			}
 			if isDefaultScheduleSetBy(in) {
 				r.warnIfLocalSharesLackSchedules(ctx, "*")
 			}

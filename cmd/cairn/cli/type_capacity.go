@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"context"
 	"math"
 	"slices"
 
@@ -46,4 +47,12 @@ func (f formatter) formatRoom(n int64) string {
 		unit *= 1024
 	}
 	return f.formatSize(int64(math.Floor(float64(n)/unit*100) / 100 * unit))
+}
+
+// warnIfTypeDoesNotFit ignores a failed query, because the change of the type has succeeded.
+func (r *runner) warnIfTypeDoesNotFit(ctx context.Context, t *pb.ShareType) {
+	capacity, err := r.client.Quotas().GetCapacity(ctx, &pb.GetCapacityRequest{Type: t.GetName()})
+	if err == nil && capacity.GetReason() != "" {
+		r.notef("warning: %s: nothing can be created with it now: %s", typeRef(t), capacity.GetReason())
+	}
 }
