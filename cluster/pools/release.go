@@ -17,7 +17,8 @@ import (
 // same fault throughout, so a failover still fences the node.
 
 // AwaitUnreadableDisk returns true when the pool has failed, and two checks in a row could not read
-// its ownership tag. It returns false when ctx is done. LVM and ZFS have no such check.
+// its ownership tag. It returns false when ctx is done. LVM, ZFS and other pools without a tag in a
+// directory have no such check.
 func (p *Pool) AwaitUnreadableDisk(ctx context.Context, timeoutScale int) bool {
 	interval := checkTicks * time.Second * time.Duration(max(1, timeoutScale))
 	for failures := 0; failures < 2; {
@@ -26,7 +27,8 @@ func (p *Pool) AwaitUnreadableDisk(ctx context.Context, timeoutScale int) bool {
 		case <-ctx.Done():
 			return false
 		}
-		if failures++; p.Config.Path == "" || p.failure.Load() == nil || p.outdated.Load() != nil || !p.isUnreadable(ctx) {
+		_, hasTag := p.lastUse.(lastUseInDir)
+		if failures++; !hasTag || p.failure.Load() == nil || p.outdated.Load() != nil || !p.isUnreadable(ctx) {
 			failures = 0
 		}
 	}
