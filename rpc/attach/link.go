@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+	"time"
 
 	files "github.com/cairn-storage/cairn/drivers/record"
 	"github.com/cairn-storage/cairn/drivers/tool"
@@ -128,8 +129,20 @@ func removeLink(id string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return removeFile(rulePath(id))
 	}
+	err = errors.Join(err, removeFile(rulePath(id)), removeFile(StablePath(id)))
+	awaitEmptyNBDDevice(target)
 	// A device that is removed causes no event, and udev would still list the link for it.
-	return errors.Join(err, removeFile(rulePath(id)), removeFile(StablePath(id)), notifyUdev(target, "change"))
+	return errors.Join(err, notifyUdev(target, "change"))
+}
+
+// awaitEmptyNBDDevice waits briefly for the end of a disconnection. The kernel closes the relay's
+// socket before it resets the size. If udev opens the device in between, the kernel scans it for
+// partitions, and logs I/O errors. A device that is still open keeps its size.
+func awaitEmptyNBDDevice(device string) {
+	const timeout = 3 * time.Second
+	for start := time.Now(); strings.HasPrefix(filepath.Base(device), "nbd") && !isEmptyDevice(device) && time.Since(start) < timeout; {
+		time.Sleep(10 * time.Millisecond)
+	}
 }
 
 // removeLinks removes the stable paths that match.

@@ -38,16 +38,11 @@ func Stop(ctx context.Context, id string, isServiceRunning bool) error {
 	if err != nil || device == "" || !isShuttingDown(ctx) {
 		return err
 	}
-	if !isServiceRunning {
-		return abort(ctx, id)
+	if isServiceRunning {
+		// Each step is worth trying after an error in the previous one.
+		err = errors.Join(waitForOtherUnits(ctx), unmountAll(ctx, device), flush(device))
 	}
-	// Each step is worth trying after an error in the previous one.
-	err = errors.Join(waitForOtherUnits(ctx), unmountAll(ctx, device))
-	file, openErr := os.Open(device) // Unlike disk.Settle, this works while the device is in use.
-	if openErr != nil {
-		return errors.Join(err, openErr, abort(ctx, id))
-	}
-	return errors.Join(err, file.Sync(), excludeUdev(ctx, file), abort(ctx, id), file.Close())
+	return errors.Join(err, abort(ctx, id))
 }
 
 func isShuttingDown(ctx context.Context) bool {
@@ -146,20 +141,13 @@ func syncFileSystem(point string) error {
 	return errors.Join(unix.Syncfs(int(dir.Fd())), dir.Close())
 }
 
-// excludeUdev takes the lock that udev respects, until the device is closed. The removal of a device
-// causes a probe, whose reads would otherwise be logged as I/O errors.
-func excludeUdev(ctx context.Context, device *os.File) error {
-	ctx, cancel := context.WithTimeout(ctx, busyTimeout)
-	defer cancel()
-	for {
-		err := unix.Flock(int(device.Fd()), unix.LOCK_EX|unix.LOCK_NB)
-		if err == nil {
-			return nil
-		}
-		if !errors.Is(err, unix.EWOULDBLOCK) || sleep(ctx, unitPollInterval) != nil {
-			return fmt.Errorf("%s: lock: %w", device.Name(), err)
-		}
+// flush works while the device is in use, unlike disk.Settle.
+func flush(device string) error {
+	file, err := os.Open(device)
+	if err != nil {
+		return err
 	}
+	return errors.Join(file.Sync(), file.Close())
 }
 
 // abort removes the device of a volume even if it is in use. Its requests fail.
