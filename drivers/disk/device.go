@@ -258,6 +258,9 @@ func findByAttribute(pattern, attribute string, matches func(value string) bool)
 // if the device is mounted or part of another device.
 func Settle(device string) error { return withExclusiveOpen(device, unix.Fsync) }
 
+// IsNBDDevice reports whether the path names a device of the kernel's NBD driver.
+func IsNBDDevice(device string) bool { return strings.HasPrefix(filepath.Base(device), "nbd") }
+
 // CheckUnused returns nil if the device is not in use. It works even if the server does not
 // respond.
 func CheckUnused(device string) error {

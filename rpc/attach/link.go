@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/cairn-storage/cairn/drivers/disk"
 	files "github.com/cairn-storage/cairn/drivers/record"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
@@ -140,7 +141,7 @@ func removeLink(id string) error {
 // partitions, and logs I/O errors. A device that is still open keeps its size.
 func awaitEmptyNBDDevice(device string) {
 	const timeout = 3 * time.Second
-	for start := time.Now(); strings.HasPrefix(filepath.Base(device), "nbd") && !isEmptyDevice(device) && time.Since(start) < timeout; {
+	for start := time.Now(); disk.IsNBDDevice(device) && !isEmptyDevice(device) && time.Since(start) < timeout; {
 		time.Sleep(10 * time.Millisecond)
 	}
 }
