@@ -54,7 +54,7 @@ func Parse(text string) (map[string]Mount, error) {
 }
 
 func parseLine(row string) (m Mount, err error) {
-	fields := strings.Fields(row)
+	fields := strings.Split(row, " ") // A source may be empty, and the kernel escapes no Unicode spaces.
 	dash := slices.Index(fields, "-") // The dash is followed by the file system's type, source and options.
 	if dash < 5 || len(fields) < dash+4 {
 		return Mount{}, errors.New("want five fields or more, a dash, and three fields")

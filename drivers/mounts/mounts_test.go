@@ -13,7 +13,8 @@ func TestParseMountinfo(t *testing.T) {
 39 21 0:44 / /mnt rw shared:3 - tmpfs tmpfs rw
 40 21 253:4 / /sealed rw,nosuid,nodev - xfs /dev/mapper/data-r1 ro,norecovery
 41 21 253:5 / /bound ro,nosuid,nodev - xfs /dev/mapper/data-r2 rw,nouuid
-`
+73 21 0:45 / /nameless rw,relatime - tmpfs  rw
+` + "74 21 8:17 / /media/a\u00a0b rw - vfat /dev/sdb1 rw\n"
 	got, err := Parse(text)
 	if err != nil {
 		t.Fatal(err)
@@ -24,6 +25,9 @@ func TestParseMountinfo(t *testing.T) {
 		"/mnt":       {39, Device{0, 44}, "/", "/mnt", "tmpfs", "tmpfs", false},
 		"/sealed":    {40, Device{253, 4}, "/", "/sealed", "xfs", "/dev/mapper/data-r1", true},
 		"/bound":     {41, Device{253, 5}, "/", "/bound", "xfs", "/dev/mapper/data-r2", false},
+		"/nameless":  {73, Device{0, 45}, "/", "/nameless", "tmpfs", "", false},
+
+		"/media/a\u00a0b": {74, Device{8, 17}, "/", "/media/a\u00a0b", "vfat", "/dev/sdb1", false},
 	} {
 		if got[point] != want {
 			t.Errorf("%s: %+v; want %+v", point, got[point], want)
