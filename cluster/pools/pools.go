@@ -83,22 +83,12 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	return nil
 }
 
-// checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
-// pool in an empty mount point would fill the system disk.
 func (p *Pool) checkMounted() error {
-	_, own, err := WasOpenedBefore(p.dataDir, p.Config.Name)
-	if err != nil || !own {
+	old, err := readEarlierUse(p.dataDir, p.Config.Name)
+	if err != nil {
 		return err
 	}
-	if own, err = isOnOwnFileSystem(p.Config.Path); err != nil {
-		return fmt.Errorf("inspect the new disk: %w: %w", err, cairn.ErrPrecondition)
-	}
-	// The parent of an empty mount point may be on a file system such as /srv or /var.
-	marker, _ := os.ReadFile(filepath.Join(p.dataDir, "pools", p.Config.Name)) // WasOpenedBefore has just read it.
-	if !own || string(marker) == ownMountPoint && !isMountPoint(p.Config.Path) {
-		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", p.Config.Path, cairn.ErrPrecondition)
-	}
-	return nil
+	return old.checkMounted(p.Config.Path)
 }
 
 func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {

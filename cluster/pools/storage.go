@@ -2,7 +2,6 @@ package pools
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -11,10 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 )
@@ -180,107 +176,6 @@ func (s *storage) Create(context.Context, drivers.CreateSpec) (drivers.Object, e
 
 // Delete implements drivers.Pool.
 func (s *storage) Delete(context.Context, cairn.ReplicaID, uint64) error { return s.Missing() }
-
-// ownFileSystem is the text in a pool's marker file that says that the pool has its own file
-// system. The marker file is pools/<name> in the data directory. It is empty for other pools, and
-// if an earlier release wrote it.
-const ownFileSystem = "own file system\n"
-
-// ownMountPoint replaces ownFileSystem if that file system is mounted at the pool's directory itself.
-const ownMountPoint = "own mount point\n"
-
-// WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the
-// pool had its own file system. A node that lost its data directory and rejoined has no marker
-// file. WasOpenedBefore then consults the pools that the cluster reported at the join. Otherwise
-// the node would mistake an empty mount point for a new pool.
-func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
-	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
-	if !errors.Is(err, os.ErrNotExist) {
-		return err == nil, string(data) == ownFileSystem || string(data) == ownMountPoint, err
-	}
-	id, err := cluster.DescribeIdentity(dataDir)
-	if errors.Is(err, cairn.ErrNotFound) {
-		return false, false, nil
-	}
-	return err == nil && FindFormerPool(id, name) != nil, false, err
-}
-
-// ListOpenedBefore returns the names of the pools that this data directory has marker files for.
-func ListOpenedBefore(dataDir string) (names []string, _ error) {
-	entries, err := os.ReadDir(filepath.Join(dataDir, "pools"))
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
-	for _, entry := range entries {
-		names = append(names, entry.Name())
-	}
-	return names, err
-}
-
-// FindFormerPool returns the named pool among those that the node had before it rejoined, or nil.
-func FindFormerPool(id *cluster.Identity, name string) *cairn.Pool {
-	for i := range id.Pools {
-		if id.Pools[i].Name == name {
-			return &id.Pools[i]
-		}
-	}
-	return nil
-}
-
-// recordPoolUsed writes the marker file which records that the pool has been initialized. If power
-// fails before the file is written, the next start treats the pool as new, and may mistake an
-// unmounted disk for an empty pool. The pool's shares are then reported as missing, but are not
-// re-created empty.
-func recordPoolUsed(dataDir string, config Config) error {
-	text := ""
-	if own, err := isOnOwnFileSystem(config.Path); err != nil {
-		return fmt.Errorf("record the pool in the data directory: %w", err)
-	} else if own {
-		if text = ownFileSystem; isMountPoint(config.Path) {
-			text = ownMountPoint
-		}
-	}
-	dir := filepath.Join(dataDir, "pools")
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return fmt.Errorf("record the pool in the data directory: %w", err)
-	}
-	// Rewrite the marker file only if its content changes. Ignore a rewrite that fails on a full
-	// system disk, so that the pool stays available.
-	path := filepath.Join(dir, config.Name)
-	old, readErr := os.ReadFile(path)
-	if readErr == nil && string(old) == text {
-		return nil
-	}
-	err := os.WriteFile(path, []byte(text), 0o600)
-	if err != nil && (readErr != nil || !errors.Is(err, unix.ENOSPC)) {
-		return fmt.Errorf("record the pool in the data directory: %w", err)
-	}
-	return nil
-}
-
-// isMountPoint is false if the kernel cannot tell, as before Linux 5.8.
-func isMountPoint(path string) bool {
-	var stat unix.Statx_t
-	return unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
-}
-
-// isOnOwnFileSystem reports whether path is on a different file system than the root directory. It
-// returns false for an empty path.
-func isOnOwnFileSystem(path string) (bool, error) {
-	if path == "" {
-		return false, nil
-	}
-	var root, pool unix.Stat_t
-	err := unix.Stat(path, &pool)
-	if errors.Is(err, unix.ENOENT) { // Opening a new pool creates the last directory.
-		path = filepath.Dir(filepath.Clean(path))
-		err = unix.Stat(path, &pool)
-	}
-	if err := errors.Join(err, unix.Stat("/", &root)); err != nil {
-		return false, fmt.Errorf("%s: %w", path, err)
-	}
-	return root.Dev != pool.Dev, nil
-}
 
 // Release removes Cairn's own files from the directory of a closed pool that has no replicas, so that
 // another node can use it. The ownership tag goes last, so that an interrupted call can be repeated.
