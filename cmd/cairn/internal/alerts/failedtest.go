@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 	"time"
 
 	"github.com/cairn-storage/cairn"
@@ -21,13 +22,18 @@ const testRetry = time.Minute
 type failedTest struct {
 	path    string
 	version string // of the alert; a file with another one is obsolete
+	// recent has the failures since the server's start, because a full disk rejects the file.
+	recent *sync.Map
 }
 
 func (s *Service) failedTestOf(row *cairn.Alert) failedTest {
-	return failedTest{filepath.Join(s.Dir, "failed-test-"+row.Name), fmt.Sprint(row.UpdatedAt)}
+	return failedTest{filepath.Join(s.Dir, "failed-test-"+row.Name), fmt.Sprint(row.UpdatedAt), &s.failedTests}
 }
 
 func (f failedTest) exists() (bool, error) {
+	if _, isRecent := f.recent.Load(f); isRecent {
+		return true, nil
+	}
 	data, err := record.ReadFile(f.path)
 	return data != nil && string(data) == f.version, err
 }
@@ -35,7 +41,17 @@ func (f failedTest) exists() (bool, error) {
 // record stores the result of an attempt, and returns it with any error of the file.
 func (f failedTest) record(result error) error {
 	if result != nil {
+		f.recent.Store(f, true)
 		return errors.Join(result, record.WriteFile(f.path, []byte(f.version), 0o600))
+	}
+	return f.remove()
+}
+
+// remove leaves the file of another version, whose test may have failed in the meantime.
+func (f failedTest) remove() error {
+	f.recent.Delete(f)
+	if exists, err := f.exists(); !exists {
+		return err
 	}
 	if err := os.Remove(f.path); !errors.Is(err, fs.ErrNotExist) {
 		return err

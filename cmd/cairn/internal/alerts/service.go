@@ -61,6 +61,8 @@ type Service struct {
 	NextStep func(cairn.Condition) string
 	Record   func(cairn.LoopID, error)
 	Logger   *slog.Logger
+
+	failedTests sync.Map // see failedTest
 }
 
 // running is the goroutine of a worker.
@@ -117,8 +119,11 @@ func (s *Service) followTargets(ctx context.Context, workers map[cairn.LoopID]ru
 		r.stop()
 		delete(workers, id)
 		s.Record(id, nil)
-		if err := os.Remove(string(s.ledgerFile("alert-" + id.Instance))); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			s.Logger.Warn("alerts: the record of a former target cannot be deleted", "error", err)
+		testErr := s.failedTestOf(&cairn.Alert{Name: id.Instance, UpdatedAt: r.updatedAt}).remove()
+		for _, err := range []error{testErr, os.Remove(string(s.ledgerFile("alert-" + id.Instance)))} {
+			if err != nil && !errors.Is(err, fs.ErrNotExist) {
+				s.Logger.Warn("alerts: the record of a former target cannot be deleted", "error", err)
+			}
 		}
 	}
 	for _, row := range targets {

@@ -51,6 +51,8 @@ func runPhases(t *testing.T, dir string, kind cairn.AlertKind, phases []phase) (
 	for i, p := range phases {
 		if w == nil || p.restarts {
 			w = &worker{service: newTestService(), kind: kind}
+			w.service.Dir = dir
+			w.test = w.service.failedTestOf(&cairn.Alert{})
 			w.shared.ledger, w.own.ledger = fileLedger(filepath.Join(dir, "shared")), fileLedger(filepath.Join(dir, "own"))
 		}
 		w.send = func(_ context.Context, m *Message) error {
