@@ -115,4 +115,6 @@ const (
 	JoinedLoginsVersion   = 11 // an SMB login can have the password of a user
 	failingStandbyVersion = 11 // a share enters the recycle bin although a standby has a fault
 	jointAdmissionVersion = 11 // a new snapshot waits for all mirrors that one command admits
+
+	lastingLinkFaultVersion = 11 // a node's registration retains its broken links
 )
