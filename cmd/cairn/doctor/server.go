@@ -202,6 +202,11 @@ func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
 		if err != nil && (used || !errors.Is(err, pooldir.ErrNoMark)) {
 			return problemFinding("pool %q: %s: %s", pool.Name, pool.Path, errorTextWithoutSentinel(err))
 		}
+		if err == nil { // The kernel answers the checks above from its caches, even if the disk is dead.
+			if err := pooldir.CheckDisk(pool.Path); err != nil {
+				return problemFinding("pool %q: its disk fails: %v; see the kernel's log: dmesg | tail", pool.Name, err)
+			}
+		}
 	}
 	return okFinding("%s, %s free", pool.Path, cairn.FormatSize(int64(space.Bavail)*space.Bsize))
 }

@@ -1,15 +1,22 @@
 package doctor
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
+	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
@@ -131,4 +138,40 @@ func TestMissingNFTablesIsOnlyAdvice(t *testing.T) {
 	if got := checkToolVersion(t.Context(), version.Restic()); got.Level != Problem {
 		t.Errorf("restic: %+v", got)
 	}
+}
+
+// An immutable file stands for a disk that rejects writes, while the kernel still has it in its cache.
+func TestPoolWhoseDiskFailsIsAProblem(t *testing.T) {
+	config := node.Config{DataDir: filepath.Join(t.TempDir(), "data")}
+	pool := node.PoolConfig{Name: "data", Driver: node.DriverDir, Path: t.TempDir()}
+	id, err := cluster.Init(cluster.InitConfig{DataDir: config.DataDir, NodeName: "n1", ClusterName: "c", Hosts: []string{"127.0.0.1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	driver, err := dir.Open(t.Context(), dir.Config{Path: pool.Path, PoolID: cairn.MakePoolID(id.Node, pool.Name), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := driver.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if got := checkPoolDirectory(config, pool); got.Level != OK {
+		t.Fatalf("working disk: %+v", got)
+	}
+	makeImmutable(t, filepath.Join(pool.Path, pooldir.PoolFile))
+	if got := checkPoolDirectory(config, pool); got.Level != Problem || !strings.Contains(got.Text, "its disk fails") {
+		t.Errorf("failed disk: %+v", got)
+	}
+}
+
+func makeImmutable(t *testing.T, path string) {
+	t.Helper()
+	if out, err := exec.CommandContext(t.Context(), "chattr", "+i", path).CombinedOutput(); err != nil {
+		t.Skipf("needs root and chattr: %v: %s", err, out)
+	}
+	t.Cleanup(func() {
+		if err := exec.CommandContext(context.WithoutCancel(t.Context()), "chattr", "-i", path).Run(); err != nil {
+			t.Error(err)
+		}
+	})
 }
