@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"strings"
 	"testing"
@@ -13,6 +14,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers"
 	"github.com/cairn-storage/cairn/drivers/tool"
+	"github.com/cairn-storage/cairn/internal/rawnet"
 )
 
 func TestCheckLinks(t *testing.T) {
@@ -110,4 +112,27 @@ func TestMayHaveBlockedSince(t *testing.T) {
 			t.Error("without renewals: MayHaveBlockedSince() = false, want true")
 		}
 	})
+}
+
+func TestAddressGoesToTheNarrowestSubnet(t *testing.T) {
+	link := func(name, own string) rawnet.Link {
+		return rawnet.Link{Name: name, Addresses: []rawnet.Address{{Prefix: netip.MustParsePrefix(own), Life: math.MaxUint32}}}
+	}
+	wide, narrow := link("vpn0", "10.0.0.5/8"), link("eth1", "10.20.0.1/24")
+	for name, test := range map[string]struct {
+		links            []rawnet.Link
+		configured, want string
+	}{
+		"wide subnet first":    {[]rawnet.Link{wide, narrow}, "", "eth1"},
+		"narrow subnet first":  {[]rawnet.Link{narrow, wide}, "", "eth1"},
+		"equal subnets":        {[]rawnet.Link{narrow, link("eth2", "10.20.0.2/24")}, "", "eth1"},
+		"configured interface": {[]rawnet.Link{wide, narrow}, "vpn0", "vpn0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			p, _, err := (&Addresses{Interface: test.configured}).place(test.links, netip.MustParsePrefix("10.20.0.100/24"))
+			if err != nil || p.iface != test.want {
+				t.Errorf("placed on %q with error %v, want %q", p.iface, err, test.want)
+			}
+		})
+	}
 }

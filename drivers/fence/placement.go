@@ -43,7 +43,10 @@ func (a *Addresses) place(links []rawnet.Link, address netip.Prefix) (p placemen
 			case isService(found):
 			case found.Prefix.Addr() == address.Addr():
 				return placement{}, own, fmt.Errorf("is configured on %s, and not by Cairn: %w", link.Name, cairn.ErrExists)
-			case !p.hasOwnSubnet && (p.iface == "" || p.iface == link.Name) && found.Prefix.Contains(address.Addr()):
+			case !found.Prefix.Contains(address.Addr()):
+			case !p.hasOwnSubnet && (p.iface == "" || p.iface == link.Name),
+				// As in routing, the narrower of two subnets wins.
+				(a.Interface == "" || a.Interface == link.Name) && p.prefix.Bits() < found.Prefix.Bits() && found.Prefix.Bits() <= address.Bits():
 				bits := min(found.Prefix.Bits(), address.Bits())
 				p, own = placement{link.Name, link.Index, netip.PrefixFrom(address.Addr(), bits), bits == found.Prefix.Bits()}, found.Prefix.Addr()
 			}
