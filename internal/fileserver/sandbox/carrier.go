@@ -34,11 +34,11 @@ func (h *Host) CheckLink(physical string) (problem, err error) {
 	}
 	uplinks := []netlink.Link{device}
 	if device.Type() == "bridge" {
-		all, err := netlink.LinkList()
+		all, err := listCompletely(netlink.LinkList)
 		if err != nil {
 			return nil, fmt.Errorf("ports of bridge %s: %w", network.Device, err)
 		}
-		uplinks = slices.DeleteFunc(all, func(port netlink.Link) bool { return !isUplink(port, device) })
+		uplinks = selectUplinks(all, device)
 	}
 	// A bridge without uplinks has only local clients.
 	if len(uplinks) == 0 || slices.ContainsFunc(uplinks, hasCarrier) {
@@ -47,11 +47,23 @@ func (h *Host) CheckLink(physical string) (problem, err error) {
 	return fmt.Errorf("device %s of network %s: has no link", uplinks[0].Attrs().Name, network.Name), nil
 }
 
-// isUplink reports whether a device may connect the bridge to other machines. The ports of share
+// selectUplinks returns the devices that may connect the bridge to other machines. The ports of share
 // servers and guests do not, but they give the bridge itself a carrier.
-func isUplink(port, bridge netlink.Link) bool {
-	isLocal := port.Type() == "tuntap" || port.Type() == "veth" && strings.HasPrefix(port.Attrs().Name, portPrefix)
-	return port.Attrs().MasterIndex == bridge.Attrs().Index && !isLocal
+func selectUplinks(all []netlink.Link, bridge netlink.Link) []netlink.Link {
+	var hardware, veths []netlink.Link
+	for _, port := range all {
+		switch {
+		case port.Attrs().MasterIndex != bridge.Attrs().Index, port.Type() == "tuntap":
+		case port.Type() != "veth":
+			hardware = append(hardware, port)
+		case !strings.HasPrefix(port.Attrs().Name, portPrefix):
+			veths = append(veths, port)
+		}
+	}
+	if len(hardware) == 0 { // The node itself is a container, or the bridge leads to another one.
+		return veths
+	}
+	return hardware
 }
 
 func hasCarrier(device netlink.Link) bool { return device.Attrs().RawFlags&unix.IFF_LOWER_UP != 0 }

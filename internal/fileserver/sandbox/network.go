@@ -124,17 +124,23 @@ func isLinkMissing(err error) bool {
 	return missing
 }
 
-// listAddresses returns the node's addresses. A concurrent change of any device interrupts a
-// listing, which may then be incomplete.
-func listAddresses() (all []netlink.Addr, err error) {
+// listAddresses returns the node's addresses.
+func listAddresses() ([]netlink.Addr, error) {
+	all, err := listCompletely(func() ([]netlink.Addr, error) { return netlink.AddrList(nil, netlink.FAMILY_ALL) })
+	if err != nil {
+		return nil, fmt.Errorf("list addresses: %w", err)
+	}
+	return all, nil
+}
+
+// listCompletely repeats a listing that a concurrent change of any device has interrupted.
+func listCompletely[T any](list func() ([]T, error)) (all []T, err error) {
 	for range 100 {
-		if all, err = netlink.AddrList(nil, netlink.FAMILY_ALL); err == nil {
-			return all, nil
-		} else if !errors.Is(err, netlink.ErrDumpInterrupted) {
+		if all, err = list(); !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}
-	return nil, fmt.Errorf("list addresses: %w", err)
+	return all, err
 }
 
 func toAddr(ip net.IP) netip.Addr {

@@ -91,7 +91,7 @@ func (l *link) joinNodeNetwork(spec Spec, g *gate) error {
 
 // copyRoutes copies the node's routes through the routers in the server's network.
 func (l *link) copyRoutes(from netlink.Link) error {
-	routes, err := netlink.RouteList(from, netlink.FAMILY_V4)
+	routes, err := listCompletely(func() ([]netlink.Route, error) { return netlink.RouteList(from, netlink.FAMILY_V4) })
 	if err != nil {
 		return fmt.Errorf("routes of %s: %w", from.Attrs().Name, err)
 	}
