@@ -2,6 +2,7 @@ package nfs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/drivers/calls"
@@ -265,7 +268,7 @@ func (k kernel) revokeClientState(ctx context.Context, path string, device mount
 		}
 		for _, states := range clients {
 			text, err := os.ReadFile(states)
-			if errors.Is(err, fs.ErrNotExist) {
+			if isGone(err) {
 				continue
 			} else if err != nil {
 				return err
@@ -281,18 +284,19 @@ func (k kernel) revokeClientState(ctx context.Context, path string, device mount
 	})
 }
 
-// writeControlFile writes text to a control file of the server. A missing file is not an error: its
-// server or client is gone.
+// isGone reports whether the server or client of a control file no longer exists. The kernel returns
+// ENXIO while it destroys a client.
+func isGone(err error) bool { return errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENXIO) }
+
+// writeControlFile writes text to a control file of the server, unless its server or client is gone.
 func writeControlFile(path, text string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
+	if err == nil {
+		_, err = file.WriteString(text)
+		err = cmp.Or(err, file.Close())
 	}
-	_, err = file.WriteString(text)
-	if closing := file.Close(); err == nil {
-		err = closing
+	if isGone(err) {
+		return nil
 	}
 	return err
 }
