@@ -139,6 +139,7 @@ var writeFailure = regexp.MustCompile(`Error writing device (\S+) at \d+`)
 var messages = tool.Messages{
 	{regexp.MustCompile(`flock failed: Resource temporarily unavailable`), errLocked},
 	{regexp.MustCompile(`Volume group "[^"]*" not found`), errNoGroup},
+	{regexp.MustCompile(`Multiple VGs found with the same name`), duplicateGroupError{}},
 	{regexp.MustCompile(`(?i)while PVs are missing|is missing PVs|Couldn't find device with uuid`), cairn.ErrUnavailable},
 	{regexp.MustCompile(`^device-mapper: message ioctl on \S+ +failed: Device or resource busy`), cairn.ErrInUse},
 	{regexp.MustCompile(`Permission denied to resize filesystem`), errResizeDenied},

@@ -24,6 +24,20 @@ func (*missingDisksError) Unwrap() error { return cairn.ErrUnavailable }
 // Advice replaces the usual advice to give the pool up, because the other disks still have data.
 func (e *missingDisksError) Advice() string { return e.advice }
 
+// duplicateGroupError means that another local disk has a volume group with the pool's name.
+type duplicateGroupError struct{}
+
+func (e duplicateGroupError) Error() string {
+	return "two volume groups have this name: " + e.Unwrap().Error()
+}
+
+func (duplicateGroupError) Unwrap() error { return cairn.ErrUnavailable }
+
+// Advice replaces the usual advice to give the pool up, because its disks work.
+func (duplicateGroupError) Advice() string {
+	return "remove the disk with the other group, rename that group with vgrename and its UUID, or list the pool's disks in pool.lvm.disks"
+}
+
 // checkUsableWithout returns an error unless the thin pool is active, and has all its data without
 // the missing disks.
 func (o *op) checkUsableWithout(count int64) error {

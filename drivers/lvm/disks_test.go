@@ -110,3 +110,15 @@ func (p *fakePVS) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 		{"pv_name":"/dev/md0", "vg_name":"data"}, {"pv_name":"/dev/sda1", "vg_name":"data"}, {"pv_name":"[unknown]", "vg_name":"data"}, {"pv_name":"/dev/vda", "vg_name":"root"}, {"pv_name":"/dev/dm-1", "vg_name":""}
 	]}]}`)}, nil
 }
+
+// The text is that of LVM 2.03.16 for two disks with a group each.
+func TestDuplicateGroupIsNoLostDisk(t *testing.T) {
+	err := messages.Diagnose(&tool.ExitError{Code: 5, Stderr: []byte(`  WARNING: VG name vg is used by VGs sNU9pY-mIZh-vJAU-2hsE-01QT-eF6E-MytiMF and kNcLmo-4v5N-ghxz-UIqW-R91E-k4Sd-aeQ0Rx.
+  Fix duplicate VG names with vgrename uuid, a device filter, or system IDs.
+  Multiple VGs found with the same name: skipping vg
+  Use --select vg_uuid=<uuid> in place of the VG name.
+`)})
+	if _, hasAdvice := errors.AsType[duplicateGroupError](err); !hasAdvice || !errors.Is(err, cairn.ErrUnavailable) {
+		t.Errorf("got %v, want an unavailable pool with its own advice", err)
+	}
+}
