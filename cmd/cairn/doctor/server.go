@@ -16,6 +16,7 @@ import (
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
+	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/nfs"
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tool"
@@ -150,7 +151,13 @@ func checkPool(ctx context.Context, config node.Config, pool node.PoolConfig) Fi
 		zpool, _, _ := strings.Cut(pool.ZFS.Dataset, "/") // Only the zpool must exist; the server creates the dataset.
 		query = tool.Cmd{Name: "zfs", Args: []string{"list", "-H", "-o", "name", zpool}}
 	case node.DriverLVM:
-		query = tool.Cmd{Name: "lvm", Args: []string{"lvs", "--readonly", "--noheadings", "-o", "vg_name", strings.TrimSuffix(pool.LVM.VolumeGroup+"/"+pool.LVM.ThinPool, "/")}}
+		disks, err := listLVMDisks(pool.LVM)
+		if err != nil {
+			return problemFinding("pool %q: %v", pool.Name, err)
+		}
+		query = tool.Cmd{Name: "lvm", Args: []string{
+			"lvs", "--devices", strings.Join(disks, ","), "--readonly", "--noheadings", "-o", "vg_name", strings.TrimSuffix(pool.LVM.VolumeGroup+"/"+pool.LVM.ThinPool, "/"),
+		}}
 	default:
 		return checkPoolDirectory(config, pool)
 	}
@@ -161,6 +168,19 @@ func checkPool(ctx context.Context, config node.Config, pool node.PoolConfig) Fi
 		return problemFinding("pool %q: %s", pool.Name, errorTextWithoutSentinel(err))
 	}
 	return okFinding("%s", query.Args[len(query.Args)-1])
+}
+
+// listLVMDisks returns the disks that the driver reads. LVM would otherwise find the groups of
+// guests, and hang on a volume that this node serves.
+func listLVMDisks(config *node.LVMConfig) ([]string, error) {
+	if len(config.Disks) > 0 {
+		return config.Disks, nil
+	}
+	disks, err := lvm.LocalDisks()
+	if err == nil && len(disks) == 0 {
+		err = errors.New("this machine has no local disks; list those of the volume group in pool.lvm.disks")
+	}
+	return disks, err
 }
 
 // checkPoolDirectory checks a pool with the dir or btrfs driver.

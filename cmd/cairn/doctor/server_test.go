@@ -175,3 +175,31 @@ func makeImmutable(t *testing.T, path string) {
 		}
 	})
 }
+
+// A guest's disk often has a volume group with the same name as its host's.
+func TestNativeLVMCheckReadsOnlyThePoolsDisks(t *testing.T) {
+	if _, err := exec.LookPath("vgcreate"); err != nil || os.Geteuid() != 0 {
+		t.Skip("needs root and LVM")
+	}
+	run := func(ctx context.Context, name string, args ...string) string {
+		out, err := exec.CommandContext(ctx, name, args...).Output()
+		if err != nil {
+			t.Fatalf("%s %q: %v", name, args, err)
+		}
+		return strings.TrimSpace(string(out))
+	}
+	const group = "cairn-doctor-test"
+	var disks []string
+	for range 2 {
+		file := filepath.Join(t.TempDir(), "disk")
+		run(t.Context(), "truncate", "--size", "16M", file)
+		disk := run(t.Context(), "losetup", "--find", "--show", file)
+		t.Cleanup(func() { run(context.WithoutCancel(t.Context()), "losetup", "--detach", disk) })
+		run(t.Context(), "vgcreate", "--devices", disk, "--autobackup", "n", group, disk)
+		disks = append(disks, disk)
+	}
+	pool := node.PoolConfig{Name: "data", Driver: node.DriverLVM, LVM: &node.LVMConfig{VolumeGroup: group, Disks: disks[:1]}}
+	if got := checkPool(t.Context(), node.Config{}, pool); got.Level != OK {
+		t.Errorf("got %+v", got)
+	}
+}
