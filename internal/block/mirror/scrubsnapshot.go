@@ -276,9 +276,24 @@ func (reply *snapshotReply) repair(ctx context.Context, request *scrubRequest, f
 			reply.Repaired += blockSize
 		} else if blocks[i].State < checksum.Unknown || blocks[i].Actual != checksum.Of(good[i*blockSize:][:blockSize]) {
 			reply.Damaged = block.AppendRange(reply.Damaged, drivers.Range{Start: at, End: at + blockSize})
+			from.replica.logDamage("mirror: a scrub cannot repair a block of a snapshot", "snapshot", from.id, "offset", at,
+				"why", explainNoSpare(blocks[i], checksum.Of(good[i*blockSize:][:blockSize])))
 		}
 	}
 	return err
+}
+
+// explainNoSpare returns why a spare with the sum good does not replace a block.
+func explainNoSpare(b checksum.Block, good checksum.Sum) string {
+	switch {
+	case b.State == checksum.Unknown || b.State == checksum.Plausible:
+		return "its checksum was uncertain when the snapshot was taken"
+	case b.Expected == checksum.None:
+		return "its checksum is lost too"
+	case b.Expected != good:
+		return "no replica has sent data that matches its checksum"
+	}
+	return "the replica cannot store a spare"
 }
 
 func (reply *snapshotReply) check(ctx context.Context, request *scrubRequest, plan *snapshotPlan, window drivers.Range) (err error) {
