@@ -12,6 +12,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -248,7 +249,12 @@ func TestLabQuota(t *testing.T) {
 		}
 		must(t, p.Delete(ctx, "r1", 1))
 		must(t, p.Delete(ctx, "r2", 1))
-		if left := listUsedQuotaProjects(t, mnt); len(left) > 0 {
+		left := listUsedQuotaProjects(t, mnt)
+		// XFS frees deleted files in the background, and counts them until then.
+		for start := time.Now(); len(left) > 0 && time.Since(start) < time.Minute; {
+			left = listUsedQuotaProjects(t, mnt)
+		}
+		if len(left) > 0 {
 			t.Errorf("projects after deleting the last replica = %q, want none", left)
 		}
 	})
