@@ -29,10 +29,6 @@ const (
 	SpareIndexOffset = 2 << 20
 
 	rotBlockSize = 4096
-	// A block of checksums covers sumsSpan bytes of the volume. From sumsStart to sumsEnd, the file
-	// has both copies of those for the first 256 MiB.
-	sumsSpan           = 4 << 20
-	sumsStart, sumsEnd = 128 << 10, 640 << 10
 	// staleAge is the age of the contents that a lost write leaves.
 	staleAge = time.Second
 	// rotTimeout limits the waits for mirrors, which clients keep removing and adding.
@@ -47,16 +43,6 @@ type rotFile struct {
 	end     int    // offset after the last such block; 0 for the end of the file
 	count   int    // maximum number of blocks to damage
 	earlier []byte // contents from staleAge ago
-	// isExempt, if not nil, reports whether the block at an offset must stay intact.
-	isExempt func(offset int) bool
-}
-
-// No scrub can repair a snapshot's block whose checksum is damaged too; the cluster rebuilds that
-// replica later. So data gets damage only in even spans, and checksums only for odd ones.
-func isDataExempt(offset int) bool { return offset/sumsSpan%2 == 1 }
-
-func areSumsExempt(offset int) bool {
-	return offset >= sumsStart && offset < sumsEnd && !isDataExempt((offset-sumsStart)/rotBlockSize*sumsSpan)
 }
 
 // injectRot damages the target's replica of the synchronous volume, or the primary if the target
@@ -132,10 +118,10 @@ func (w *World) awaitMirrors(ctx context.Context, maxOutOfSync int) (replicas []
 // readRotFiles reads the files of a replica in a dir pool.
 func readRotFiles(pool, replica string) (files []rotFile, err error) {
 	for _, file := range []rotFile{
-		{part: "data", path: replica + "/data/disk", count: 32, isExempt: isDataExempt},
-		{part: "a layer", path: replica + "/layers/*.blocks", count: 4, isExempt: isDataExempt},
-		{part: "checksums", path: MirrorSumsPrefix + replica + "/data/disk", count: 1, isExempt: areSumsExempt},
-		{part: "a layer of checksums", path: MirrorSumsPrefix + replica + "/layers/*.blocks", count: 1, isExempt: areSumsExempt},
+		{part: "data", path: replica + "/data/disk", count: 32},
+		{part: "a layer", path: replica + "/layers/*.blocks", count: 4},
+		{part: "checksums", path: MirrorSumsPrefix + replica + "/data/disk", count: 1},
+		{part: "a layer of checksums", path: MirrorSumsPrefix + replica + "/layers/*.blocks", count: 1},
 		{part: "stamps", path: MirrorMetadataPrefix + replica + "/data/disk", start: rotBlockSize, end: SpareIndexOffset, count: 1},
 	} {
 		paths, err := fs.Glob(os.DirFS(pool), file.path)
@@ -180,9 +166,6 @@ func (f rotFile) chooseDamage(data []byte, random *rand.Rand) map[int][]byte {
 	zeros := make([]byte, rotBlockSize)
 	var used, changed []int
 	for at := f.start; at+rotBlockSize <= min(cmp.Or(f.end, len(data)), len(data)); at += rotBlockSize {
-		if f.isExempt != nil && f.isExempt(at) {
-			continue
-		}
 		if !bytes.Equal(blockAt(data, at), zeros) {
 			used = append(used, at)
 		}

@@ -43,26 +43,3 @@ func TestRotIsChosenOnlyByName(t *testing.T) {
 		}
 	}
 }
-
-func TestRotSparesTheChecksumsOfTheDataThatItDamages(t *testing.T) {
-	const spans = 4
-	random := rand.New(rand.NewPCG(1, 1))
-	data := rotFile{count: 1000, isExempt: isDataExempt}.chooseDamage(bytes.Repeat([]byte{1}, spans*sumsSpan), random)
-	sums := rotFile{count: 1000, isExempt: areSumsExempt}
-	hasDamagedSums := map[int]bool{}
-	for range 20 {
-		for at := range sums.chooseDamage(bytes.Repeat([]byte{1}, sumsEnd), random) {
-			if at >= sumsStart {
-				hasDamagedSums[(at-sumsStart)%((sumsEnd-sumsStart)/2)/rotBlockSize] = true
-			}
-		}
-	}
-	if len(data) == 0 || !hasDamagedSums[1] {
-		t.Fatalf("%d blocks of data and the checksums of spans %v are damaged, want both kinds", len(data), hasDamagedSums)
-	}
-	for at := range data {
-		if hasDamagedSums[at/sumsSpan] {
-			t.Fatalf("the block at %d and its checksum are both damaged", at)
-		}
-	}
-}

@@ -51,7 +51,8 @@ func (r *run) inspectSynchronousVolume(ctx context.Context, healed time.Duration
 		return nil
 	}
 	if r.hasRot() {
-		if err := r.retryUntilConvergenceTimeout(ctx, "a scrub of volume "+volume.Name, r.world.Scrub); err != nil {
+		scrub := func(ctx context.Context) error { return r.scrubAfterRot(ctx, volume) }
+		if err := r.retryUntilConvergenceTimeout(ctx, "a scrub of volume "+volume.Name, scrub); err != nil {
 			f.Transient = append(f.Transient, model.Transient{Resource: "volume/" + volume.Name, State: "not repaired: " + err.Error(), For: r.traffic.Now() - healed})
 		}
 	}

@@ -88,6 +88,8 @@ type run struct {
 	programs    *busyclient.Set
 	// duringFaults has the verdicts of the checks that run while a fault lasts.
 	duringFaults []validate.Verdict
+	// hasLostSums is set if the last scrub has reported blocks of snapshots that no spare can repair.
+	hasLostSums bool
 }
 
 // overhead is the time allowed for creating, healing and inspecting the cluster, in addition to the

@@ -3,11 +3,13 @@ package scenarios
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 
+	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/chaos/fault"
 	"github.com/cairn-storage/cairn/chaos/model"
 	"github.com/cairn-storage/cairn/chaos/traffic"
@@ -24,36 +26,50 @@ const (
 	sparesOffset = fault.SpareIndexOffset + 2*spareSize
 )
 
-// repairedSnapshot is one replica's copy of a snapshot, and that replica's spares by offset.
+// repairedSnapshot is one replica's copy of a snapshot, its file of checksums, and that replica's
+// spares by offset.
 type repairedSnapshot struct {
 	disk   []byte
 	spares map[int][][]byte
+	sums   []byte
 }
 
 // sumWithSpares replaces the sums of a snapshot's copies, one for each replica, with those of their
 // repaired contents.
 func (r *run) sumWithSpares(copies []model.Copy, replicas []*cairnv1.Replica, snapshot *cairnv1.Snapshot) error {
-	all := map[int]repairedSnapshot{}
-	for i, replica := range replicas {
-		if !copies[i].Counts || copies[i].Sum == "" {
-			continue
-		}
-		disk, err := readVolumeSnapshot(r.snapshotDir(replica, snapshot))
-		if err != nil {
-			return err
-		}
-		pool := r.world.Cluster.Server(replica.GetNode()).PoolFiles()
-		spares, err := readSpares(image.Path(filepath.Join(pool, fault.MirrorMetadataPrefix+replica.GetId(), "data")))
-		if err != nil {
-			return err
-		}
-		all[i] = repairedSnapshot{disk, spares}
+	all, err := r.readCopies(replicas, snapshot)
+	if err != nil {
+		return err
+	}
+	if r.hasLostSums {
+		replaceBlocksWithLostSums(all)
 	}
 	applySpares(all)
 	for i, one := range all {
 		copies[i].Sum = traffic.Sum(one.disk)
 	}
 	return nil
+}
+
+// readCopies returns a snapshot on the replicas that are in sync and have it, by their index.
+func (r *run) readCopies(replicas []*cairnv1.Replica, snapshot *cairnv1.Snapshot) (map[int]repairedSnapshot, error) {
+	all := map[int]repairedSnapshot{}
+	for i, replica := range replicas {
+		if replica.GetState() == string(cairn.ReplicaOutOfSync) {
+			continue
+		}
+		server := r.world.Cluster.Server(replica.GetNode())
+		disk, diskErr := readVolumeSnapshot(r.snapshotDir(replica, snapshot))
+		sums, sumsErr := readVolumeSnapshot(server.SnapshotDir(fault.MirrorSumsPrefix+replica.GetId(), snapshot.GetId()))
+		spares, err := readSpares(image.Path(filepath.Join(server.PoolFiles(), fault.MirrorMetadataPrefix+replica.GetId(), "data")))
+		if err := errors.Join(diskErr, sumsErr, err); err != nil {
+			return nil, err
+		}
+		if disk != nil {
+			all[i] = repairedSnapshot{disk, spares, sums}
+		}
+	}
+	return all, nil
 }
 
 func readSpares(path string) (map[int][][]byte, error) {
