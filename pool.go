@@ -46,7 +46,20 @@ type Pool struct {
 	HasLostFeatures bool `json:",omitempty" since:"10"`
 	// IsRetiring is set with Frozen if the pool's replicas must leave it.
 	IsRetiring bool `json:",omitempty" since:"10"`
+	// Mount is how the pool's disk was mounted when its node last opened it, or "" if that is unknown.
+	// A node that has lost its data directory learns from it whether the pool needs a mounted disk.
+	Mount PoolMount `json:",omitempty" since:"11"`
 }
+
+// PoolMount specifies the file system that has a pool's directory.
+type PoolMount string
+
+// The file systems of a pool's directory.
+const (
+	MountNone      PoolMount = "none"      // the root file system; also a pool without a directory
+	MountParent    PoolMount = "parent"    // one that is mounted at a parent of the directory
+	MountDirectory PoolMount = "directory" // one that is mounted at the directory itself
+)
 
 // PoolStorage describes the storage of a pool. A node that has lost its data directory opens the
 // pools that were added by command from this description.

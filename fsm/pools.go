@@ -119,7 +119,7 @@ func (tx *Tx) registerPool(node *cairn.Node, row *cairn.Pool) {
 	row.RepairedBytes, row.NeedsSearch = old.RepairedBytes, old.NeedsSearch
 	row.SlowAt, row.IsRetiring = old.SlowAt, old.IsRetiring
 	row.Storage = cmp.Or(row.Storage, old.Storage) // A node omits it until it knows the cluster's version.
-	row.HasLostFeatures = old.HasLostFeatures
+	row.Mount, row.HasLostFeatures = cmp.Or(row.Mount, old.Mount), old.HasLostFeatures
 	if tx.hasVersion(RoleFailuresVersion) && (!slices.Equal(row.Protocols, old.Protocols) || !slices.Equal(row.Capabilities, old.Capabilities)) {
 		row.HasLostFeatures = slices.ContainsFunc(slices.Collect(tx.ReplicasIn(row.ID)), func(r *cairn.Replica) bool {
 			return tx.exportMismatch(tx.Share(r.Share), row) != ""

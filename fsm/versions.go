@@ -117,4 +117,5 @@ const (
 	jointAdmissionVersion = 11 // a new snapshot waits for all mirrors that one command admits
 
 	lastingLinkFaultVersion = 11 // a node's registration retains its broken links
+	PoolMountsVersion       = 11 // a pool records how its disk is mounted
 )

@@ -2,8 +2,11 @@ package systemtest
 
 import (
 	"context"
+	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
@@ -63,4 +66,61 @@ func TestFailedDiskIsReplacedWhileServerRuns(t *testing.T) {
 			v.mustRun(nil, "pool", "replace", "n1/data", "--yes")
 		})
 	})
+}
+
+// TestRejoinedNodeWaitsForItsNewDisk replaces a disk that Cairn has formatted, and leaves the old one
+// attached. The node then loses its data directory, and starts without the new disk.
+func TestRejoinedNodeWaitsForItsNewDisk(t *testing.T) {
+	t.Parallel()
+	withMountNamespace(t, func(t *testing.T) {
+		if os.Geteuid() != 0 {
+			t.Skip("needs a loop device: run as root")
+		}
+		c := startCluster(t, 3)
+		s, others := c.Servers()[2], c.Servers()[:2]
+		pool, dir := s.Name+"/extra", filepath.Join(t.TempDir(), "extra")
+		oldDisk, newDisk := attachBlankDisk(t), attachBlankDisk(t)
+		t.Cleanup(func() { _ = errors.Join(s.Kill(), syscall.Unmount(dir, syscall.MNT_DETACH)) })
+		awaitPool := func(text string) {
+			c.waitUntil(2*time.Minute, "a pool with: "+text, func(context.Context) (bool, error) {
+				return strings.Contains(c.runCLI("pool", "show", pool).stdout, text), nil
+			})
+		}
+		c.mustRun(nil, "pool", "add", pool, dir, "--device", oldDisk, "--format", "--filesystem", "ext4")
+		c.mustSucceed(syscall.Unmount(dir, syscall.MNT_DETACH))
+		awaitPool("can be unmounted")
+		c.runCLI("pool", "add", pool, dir, "--device", newDisk, "--format", "--filesystem", "ext4").expectFailure(t, exitConflict, "cairn pool replace "+pool)
+		c.mustSucceed(errors.Join(execCommand("mkfs.ext4", "-q", newDisk), execCommand("mount", newDisk, dir)))
+		c.mustRun(nil, "pool", "replace", pool, "--yes")
+		c.waitUntil(time.Minute, "a healthy cluster", func(context.Context) (bool, error) { return c.runCLI("status").code == 0, nil })
+
+		c.mustSucceed(errors.Join(s.Kill(), syscall.Unmount(dir, syscall.MNT_DETACH), os.RemoveAll(s.DataDir())))
+		var token cliResult
+		c.waitUntil(time.Minute, "a token for a node that is down", func(context.Context) (bool, error) {
+			token = c.runCLIAt(others, "node", "token", "create", "--name", s.Name, "--rejoin")
+			return token.code == 0, nil
+		})
+		if o := c.runLocalCommand(token.stdout, "node", "join", "-", "--config", s.File); o.code != 0 {
+			t.Fatalf("%s: exit %d: %s", o.command, o.code, o.stderr)
+		}
+		c.mustSucceed(errors.Join(s.Start(), c.AwaitUp(t.Context(), s)))
+		awaitPool("storage is missing")
+		c.runCLI("pool", "replace", pool, "--yes").expectFailure(t, exitPrecondition, "nothing is mounted")
+	})
+}
+
+// attachBlankDisk returns a loop device.
+func attachBlankDisk(t *testing.T) string {
+	t.Helper()
+	image := filepath.Join(t.TempDir(), "image")
+	if err := execCommand("truncate", "--size", "1G", image); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "losetup", "--find", "--show", image).Output()
+	if err != nil {
+		t.Fatalf("losetup: %v", err)
+	}
+	device := strings.TrimSpace(string(out))
+	t.Cleanup(func() { _ = execCommand("losetup", "--detach", device) }) // The kernel defers that while it is mounted.
+	return device
 }

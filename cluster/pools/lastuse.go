@@ -128,6 +128,15 @@ func (p *Pool) checkCurrent(ctx context.Context) (latest time.Time, _ error) {
 	return latest, nil
 }
 
+// CheckDirectoryIsCurrent returns an error if a node would treat the pool in a directory as an
+// outdated copy. It changes nothing, and the server may be running.
+func CheckDirectoryIsCurrent(ctx context.Context, dataDir string, id cairn.PoolID, path string) error {
+	_, name := id.Split()
+	p := &Pool{ID: id, Config: Config{Name: name, Path: path}, dataDir: dataDir, lastUse: lastUseInDir{path, id}}
+	_, err := p.checkCurrent(ctx)
+	return err
+}
+
 // writeLastUse makes all other copies of the disk outdated, including those that were used until latest.
 func (p *Pool) writeLastUse(ctx context.Context, latest time.Time) error {
 	at := time.Now().Round(0)

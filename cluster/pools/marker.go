@@ -1,6 +1,7 @@
 package pools
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -20,74 +21,71 @@ const ownFileSystem = "own file system\n"
 // ownMountPoint replaces ownFileSystem if that file system is mounted at the pool's directory itself.
 const ownMountPoint = "own mount point\n"
 
+// markerText returns the contents of the marker file.
+func markerText(mount cairn.PoolMount) string {
+	return map[cairn.PoolMount]string{cairn.MountParent: ownFileSystem, cairn.MountDirectory: ownMountPoint}[mount]
+}
+
+func hasOwnFileSystem(mount cairn.PoolMount) bool { return markerText(mount) != "" }
+
 // WasOpenedBefore reports whether this node has opened a pool of that name before, and whether the
 // pool had its own file system. A node that lost its data directory and rejoined has no marker
 // file. WasOpenedBefore then consults the pools that the cluster reported at the join. Otherwise
 // the node would mistake an empty mount point for a new pool.
 func WasOpenedBefore(dataDir, name string) (used, own bool, err error) {
-	old, err := readEarlierUse(dataDir, name)
-	return old.hasMarker || old.former != nil, old.hadOwnFileSystem(), err
+	mount, err := readEarlierMount(dataDir, name)
+	return mount != "", hasOwnFileSystem(mount), err
 }
 
-// earlierUse is what a node knows about a pool from before its start.
-type earlierUse struct {
-	hasMarker bool
-	marker    string
-	former    *cairn.Pool // the cluster's record at the rejoin; nil if there is a marker file
-}
-
-func (u earlierUse) hadOwnFileSystem() bool {
-	return u.marker == ownFileSystem || u.marker == ownMountPoint
-}
-
-func readEarlierUse(dataDir, name string) (earlierUse, error) {
-	data, err := os.ReadFile(filepath.Join(dataDir, "pools", name))
-	if !errors.Is(err, os.ErrNotExist) {
-		return earlierUse{hasMarker: err == nil, marker: string(data)}, err
+// readEarlierMount returns "" for a pool that the node has never opened, and cairn.MountNone if it
+// does not know how the pool was mounted.
+func readEarlierMount(dataDir, name string) (cairn.PoolMount, error) {
+	switch data, err := os.ReadFile(filepath.Join(dataDir, "pools", name)); {
+	case errors.Is(err, os.ErrNotExist):
+	case err != nil:
+		return "", err
+	case string(data) == ownFileSystem:
+		return cairn.MountParent, nil
+	case string(data) == ownMountPoint:
+		return cairn.MountDirectory, nil
+	default:
+		return cairn.MountNone, nil
 	}
 	id, err := cluster.DescribeIdentity(dataDir)
-	switch {
-	case errors.Is(err, cairn.ErrNotFound):
-		return earlierUse{}, nil
-	case err != nil:
-		return earlierUse{}, err
+	if errors.Is(err, cairn.ErrNotFound) {
+		return "", nil
+	} else if err != nil {
+		return "", err
 	}
-	return earlierUse{former: FindFormerPool(id, name)}, nil
+	if former := FindFormerPool(id, name); former != nil {
+		return cmp.Or(former.Mount, cairn.MountNone), nil
+	}
+	return "", nil
 }
 
-// checkMounted returns an error if the pool had its own disk, and nothing is mounted at path. A pool
-// in an empty mount point would fill the system disk.
-func (u earlierUse) checkMounted(path string) error {
-	if path == "" || u.former == nil && !u.hadOwnFileSystem() {
-		return nil
+// checkMounted returns an error if the pool had its own file system and nothing is mounted there. A
+// pool in an empty mount point would fill the system disk.
+func (p *Pool) checkMounted() error {
+	old, err := readEarlierMount(p.dataDir, p.Config.Name)
+	if err != nil || !hasOwnFileSystem(old) {
+		return err
 	}
-	now, err := describeMount(path)
+	now, err := describeMount(p.Config.Path)
 	if err != nil {
 		return fmt.Errorf("inspect the new disk: %w: %w", err, cairn.ErrPrecondition)
 	}
 	// The parent of an empty mount point may be on a file system such as /srv or /var.
-	needsMountPoint := u.marker == ownMountPoint || u.former != nil && u.former.Storage.UUID != ""
-	switch {
-	case needsMountPoint && now != ownMountPoint, u.hadOwnFileSystem() && now == "":
-		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", path, cairn.ErrPrecondition)
-	case u.former != nil && now == "":
-		return checkFitsSystemDisk(path, u.former.Total)
+	if now != old && now != cairn.MountDirectory {
+		return fmt.Errorf("nothing is mounted at %s; mount the new disk there first: %w", p.Config.Path, cairn.ErrPrecondition)
 	}
 	return nil
 }
 
-// checkFitsSystemDisk rejects a pool that was much larger than the system disk. The cluster does not
-// record whether a pool had its own disk, and a reinstalled system may have a somewhat smaller one.
-func checkFitsSystemDisk(path string, total int64) error {
-	var space unix.Statfs_t
-	if err := unix.Statfs("/", &space); err != nil {
-		return fmt.Errorf("inspect the system disk: %w", err)
-	}
-	if size := int64(space.Blocks) * space.Bsize; total/2 > size {
-		return fmt.Errorf("it had %s, but %s is on the system disk, which has %s; mount the new disk there first: %w",
-			cairn.FormatSize(total), path, cairn.FormatSize(size), cairn.ErrPrecondition)
-	}
-	return nil
+// Mount returns how the pool's disk was mounted when it was last opened, or "" if this process has
+// not opened it.
+func (p *Pool) Mount() cairn.PoolMount {
+	mount, _ := p.mount.Load().(cairn.PoolMount)
+	return mount
 }
 
 // ListOpenedBefore returns the names of the pools that this data directory has marker files for.
@@ -112,22 +110,23 @@ func FindFormerPool(id *cluster.Identity, name string) *cairn.Pool {
 	return nil
 }
 
-// recordPoolUsed writes the marker file which records that the pool has been initialized. If power
+// recordUse writes the marker file which records that the pool has been initialized. If power
 // fails before the file is written, the next start treats the pool as new, and may mistake an
 // unmounted disk for an empty pool. The pool's shares are then reported as missing, but are not
 // re-created empty.
-func recordPoolUsed(dataDir string, config Config) error {
-	text, err := describeMount(config.Path)
+func (p *Pool) recordUse() error {
+	mount, err := describeMount(p.Config.Path)
 	if err != nil {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
-	dir := filepath.Join(dataDir, "pools")
+	p.mount.Store(mount)
+	dir, text := filepath.Join(p.dataDir, "pools"), markerText(mount)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
 	// Rewrite the marker file only if its content changes. Ignore a rewrite that fails on a full
 	// system disk, so that the pool stays available.
-	path := filepath.Join(dir, config.Name)
+	path := filepath.Join(dir, p.Config.Name)
 	old, readErr := os.ReadFile(path)
 	if readErr == nil && string(old) == text {
 		return nil
@@ -139,19 +138,19 @@ func recordPoolUsed(dataDir string, config Config) error {
 	return nil
 }
 
-// describeMount returns the text of the marker file for a pool at path.
-func describeMount(path string) (string, error) {
+// describeMount returns how a pool at path is mounted now.
+func describeMount(path string) (cairn.PoolMount, error) {
 	if own, err := isOnOwnFileSystem(path); err != nil || !own {
-		return "", err
+		return cairn.MountNone, err
 	}
 	var stat unix.Statx_t
 	switch err := unix.Statx(unix.AT_FDCWD, path, 0, 0, &stat); {
 	case err != nil && !errors.Is(err, unix.ENOENT): // Opening a new pool creates the last directory.
 		return "", fmt.Errorf("%s: %w", path, err)
 	case stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0: // Linux sets it from 5.8 on.
-		return ownMountPoint, nil
+		return cairn.MountDirectory, nil
 	}
-	return ownFileSystem, nil
+	return cairn.MountParent, nil
 }
 
 // isOnOwnFileSystem reports whether path is on a different file system than the root directory. It

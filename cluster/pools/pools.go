@@ -31,6 +31,8 @@ type Config struct {
 	// Mount, if not nil, precedes Open until it has succeeded once. After that, a disk is unmounted
 	// only because the operator wants to repair or remove it.
 	Mount func(context.Context) error
+	// Replaced, if not nil, is called when Replace has created the pool on a new disk.
+	Replaced func()
 	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
 	// it.
 	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)
@@ -43,6 +45,7 @@ type Pool struct {
 
 	dataDir    string
 	realPath   atomic.Value // Config.Path without symbolic links; set before the driver is available
+	mount      atomic.Value // a cairn.PoolMount; set like realPath
 	lastUse    lastUseStore // nil if the pool has no disk; set like realPath
 	storage    atomic.Pointer[storage]
 	wasMounted atomic.Bool                              // Config.Mount has succeeded
@@ -80,15 +83,10 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 		return err
 	}
 	p.isReplaced.Store(true)
-	return nil
-}
-
-func (p *Pool) checkMounted() error {
-	old, err := readEarlierUse(p.dataDir, p.Config.Name)
-	if err != nil {
-		return err
+	if p.Config.Replaced != nil {
+		p.Config.Replaced()
 	}
-	return old.checkMounted(p.Config.Path)
+	return nil
 }
 
 func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {
@@ -107,7 +105,7 @@ func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) 
 	}
 	// failpoint: pool-opened
 	if err = p.admitDisk(ctx, driver, used); err == nil {
-		err = recordPoolUsed(p.dataDir, p.Config)
+		err = p.recordUse()
 	}
 	// failpoint: pool-remembered
 	if closer, ok := driver.(io.Closer); ok && err != nil {

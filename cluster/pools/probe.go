@@ -194,16 +194,18 @@ func countFailedCalls(driver drivers.Pool) (n uint64) {
 // DescribeFailure returns the fault of a pool whose Probe has reported a failure.
 func DescribeFailure(failure error) cairn.Fault {
 	cause := "its disk returns errors (" + cairn.FaultOf(failure).Message + ")"
+	advice := "see the kernel's log, and repair or replace the disk"
 	var errno syscall.Errno
 	switch {
 	case errors.Is(failure, errHangs):
 		cause = errHangs.Error()
 	case errors.Is(failure, syscall.EROFS):
 		cause = "its file system is read-only"
+	case errors.Is(failure, syscall.ENOENT):
+		cause, advice = "its files have vanished", "check that its disk is mounted, and that nothing is mounted over it"
 	case errors.As(failure, &errno):
 		cause = fmt.Sprintf("its disk returns errors (%v)", errno)
 	}
-	advice := "see the kernel's log, and repair or replace the disk"
 	if repairable, ok := errors.AsType[repairableError](failure); ok {
 		advice = repairable.Advice()
 	}

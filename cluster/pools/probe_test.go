@@ -81,6 +81,7 @@ func TestProbe(t *testing.T) {
 		"healthy":             {script: takes(0)},
 		"errors":              {script: failDuring(syscall.EIO, 10, end), want: []string{"14 its disk returns errors (input/output error)"}},
 		"read-only":           {script: failDuring(syscall.EROFS, 10, end), want: []string{"14 its file system is read-only"}},
+		"unmounted":           {script: failDuring(syscall.ENOENT, 10, end), want: []string{"14 its files have vanished"}},
 		"brief errors":        {script: failDuring(syscall.EIO, 12, 14, 59, 61)},
 		"intermittent errors": {script: failDuring(syscall.EIO, 12, 13, 16, 17, 20, 21), want: []string{"20 its disk returns errors (input/output error)", "30 works"}},
 		"full":                {script: failDuring(cairn.ErrNoSpace, 0, end)},

@@ -173,7 +173,7 @@ func (o *op) ensurePoolTag(mustExist bool) error {
 		return fmt.Errorf("statfs: %w", err)
 	}
 	if st.Type != unix.BTRFS_SUPER_MAGIC {
-		return fmt.Errorf("is not on a btrfs file system: %w", cairn.ErrNotSupported)
+		return fmt.Errorf("is not on a btrfs file system; mount one there: %w", cairn.ErrNotSupported)
 	}
 	if err == nil {
 		return nil

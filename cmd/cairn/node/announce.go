@@ -44,8 +44,11 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	for i := range rows {
 		row, settings := &rows[i], n.findPoolSpec(rows[i].Name)
 		row.ReservedPercent, row.OverSubscriptionPercent, row.Storage = settings.ReservedPercent, settings.OverSubscriptionPercent, settings.Storage
+		if row.Mount = ""; n.isDecodedByAll(fsm.PoolMountsVersion) {
+			row.Mount = n.pools.Find(row.ID).Mount()
+		}
 	}
-	if !n.canPublishPoolStorage() {
+	if !n.isDecodedByAll(fsm.AddedPoolsVersion) {
 		for i := range rows {
 			rows[i].Storage = cairn.PoolStorage{}
 		}

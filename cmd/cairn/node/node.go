@@ -330,6 +330,7 @@ func (n *Node) Serve(ctx context.Context) error {
 		group.Go(func() error { n.wakeReplicasOnDomainChange(serving); return nil })
 	}
 	group.Go(func() error { n.pools.Run(serving); return nil })
+	group.Go(func() error { n.republishMissingMounts(serving); return nil })
 	err := group.Wait()
 	defer n.audit.Close()
 	grace, stop := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)

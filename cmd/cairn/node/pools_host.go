@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster/pools"
@@ -101,11 +102,11 @@ func (n *Node) findPoolSpec(name string) nodepools.Spec {
 	return n.pools.FindSpec(name)
 }
 
-// canPublishPoolStorage reports whether all nodes are known to decode cairn.Pool.Storage. A node
-// that has just started may not know the other nodes yet.
-func (n *Node) canPublishPoolStorage() bool {
+// isDecodedByAll reports whether all nodes are known to decode the fields of a command version. A
+// node that has just started may not know the other nodes yet.
+func (n *Node) isDecodedByAll(version uint32) bool {
 	view := n.member.View()
-	return view.Node(n.member.Identity().Node) != nil && view.CommandVersion() >= fsm.AddedPoolsVersion
+	return view.Node(n.member.Identity().Node) != nil && view.CommandVersion() >= version
 }
 
 // republishIfPoolStorageDiffers follows a registration that had to omit cairn.Pool.Storage.
@@ -114,7 +115,25 @@ func (n *Node) republishIfPoolStorageDiffers() {
 		row := n.member.View().Pool(p.ID)
 		return row == nil || row.Storage != n.findPoolSpec(p.Config.Name).Storage
 	}
-	if n.canPublishPoolStorage() && slices.ContainsFunc(n.pools.Current(), differs) {
+	if n.isDecodedByAll(fsm.AddedPoolsVersion) && slices.ContainsFunc(n.pools.Current(), differs) {
+		n.requestNodeRepublish()
+	}
+}
+
+// republishMissingMounts follows a registration that had to omit cairn.Pool.Mount, as before the last
+// node is upgraded.
+func (n *Node) republishMissingMounts(ctx context.Context) {
+	for ticks := time.Tick(time.Second); !n.member.Announced() || !n.isDecodedByAll(fsm.PoolMountsVersion); {
+		select {
+		case <-ticks:
+		case <-ctx.Done():
+			return
+		}
+	}
+	if slices.ContainsFunc(n.pools.Current(), func(p *pools.Pool) bool {
+		row := n.member.View().Pool(p.ID)
+		return p.Mount() != "" && (row == nil || row.Mount != p.Mount())
+	}) {
 		n.requestNodeRepublish()
 	}
 }

@@ -76,6 +76,10 @@ func (m *Manager) Add(ctx context.Context, request *peerv1.AddStorageRequest) (i
 		if want.Storage.IsAdded, want.Storage.UUID = have.Storage.IsAdded, have.Storage.UUID; have != want {
 			return fmt.Errorf("has driver %s at %s, and other settings than requested; choose another name, or remove it first: %w", have.Driver, have.Storage.Location, cairn.ErrExists)
 		}
+		if p := m.Find(cairn.MakePoolID(m.Node, name)); disk.Device != "" && p != nil && (p.MissingDiskError() != nil || !p.Fault().Healthy()) {
+			return fmt.Errorf("exists, but its disk is missing or has failed; to use a new disk, format it, mount it at %s, and run: cairn pool replace %s/%s: %w",
+				have.Storage.Location, m.NodeName, name, cairn.ErrExists)
+		}
 		return nil
 	})
 	return err == nil && have.Name != "", err
@@ -137,6 +141,33 @@ func (m *Manager) add(ctx, serving context.Context, want Spec, disk newpool.Disk
 	}
 	m.Host.RegisterLater()
 	return nil
+}
+
+// forgetFormattedDisk keeps the node from mounting a disk that was replaced. After a rejoin, nothing
+// else would show that it is outdated.
+func (m *Manager) forgetFormattedDisk(name string) {
+	// The replacement has happened, so the caller's deadline must not end this.
+	ctx, cancel := context.WithTimeout(context.Background(), poolChangeTimeout)
+	defer cancel()
+	if findSpec(m.state.Load().listed, name).Storage.UUID == "" {
+		return
+	}
+	err := m.runChange(ctx, func(context.Context, context.Context) error {
+		m.pinned.Lock()
+		defer m.pinned.Unlock()
+		next := &state{m.Current(), slices.Clone(m.state.Load().listed)}
+		for i := range next.listed {
+			if next.listed[i].Name == name {
+				next.listed[i].Storage.UUID = ""
+			}
+		}
+		m.state.Store(next)
+		m.Host.RegisterLater()
+		return m.writer.write(next.listed)
+	})
+	if err != nil {
+		m.Logger.Error("cannot record that the pool's disk was replaced; detach the old disk before the next start", "pool", name, "error", err)
+	}
 }
 
 func (m *Manager) newChecker(id cairn.PoolID, repositories map[string]string) newpool.Checker {
