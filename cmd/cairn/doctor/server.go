@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net"
 	"os"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/cluster/pools"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 	"github.com/cairn-storage/cairn/drivers/lvm"
 	"github.com/cairn-storage/cairn/drivers/nfs"
@@ -159,7 +161,7 @@ func checkPool(ctx context.Context, config node.Config, pool node.PoolConfig) Fi
 			"lvs", "--devices", strings.Join(disks, ","), "--readonly", "--noheadings", "-o", "vg_name", strings.TrimSuffix(pool.LVM.VolumeGroup+"/"+pool.LVM.ThinPool, "/"),
 		}}
 	default:
-		return checkPoolDirectory(config, pool)
+		return checkPoolDirectory(ctx, config, pool)
 	}
 	if _, err := tool.Find(query.Name); err != nil {
 		return adviceFinding("not checked: %s", errorTextWithoutSentinel(err))
@@ -184,7 +186,7 @@ func listLVMDisks(config *node.LVMConfig) ([]string, error) {
 }
 
 // checkPoolDirectory checks a pool with the dir or btrfs driver.
-func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
+func checkPoolDirectory(ctx context.Context, config node.Config, pool node.PoolConfig) Finding {
 	used, _, err := node.PoolUsed(config.DataDir, pool.Name)
 	if err != nil {
 		return problemFinding("pool %q: %v", pool.Name, err)
@@ -209,26 +211,46 @@ func checkPoolDirectory(config node.Config, pool node.PoolConfig) Finding {
 		return problemFinding("pool %q: %s: %v", pool.Name, pool.Path, err)
 	}
 	if pool.Driver == node.DriverBtrfs && uint32(space.Type) != unix.BTRFS_SUPER_MAGIC {
+		if used {
+			return problemFinding("pool %q: %s is not on btrfs; mount its disk", pool.Name, pool.Path)
+		}
 		return problemFinding("pool %q: %s is not on btrfs; mount its disk, or choose driver = \"dir\"", pool.Name, pool.Path)
 	}
 	if space.Blocks == 0 {
 		return problemFinding("pool %q: %s is on a file system without a size; correct path", pool.Name, pool.Path)
 	}
-	if err := unix.Access(pool.Path, unix.W_OK); err != nil {
+	if err := unix.Access(pool.Path, unix.W_OK); errors.Is(err, unix.EROFS) || errors.Is(err, unix.EIO) {
+		return problemFinding("pool %q: cannot write to %s: %v; see the kernel's log: dmesg | tail", pool.Name, pool.Path, err)
+	} else if err != nil {
 		return problemFinding("pool %q: cannot write to %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 	}
-	if id, err := cluster.DescribeIdentity(config.DataDir); err == nil {
-		err := pooldir.Check(pool.Path, cairn.MakePoolID(id.Node, pool.Name))
-		if err != nil && (used || !errors.Is(err, pooldir.ErrNoMark)) {
-			return problemFinding("pool %q: %s: %s", pool.Name, pool.Path, errorTextWithoutSentinel(err))
-		}
-		if err == nil { // The kernel answers the checks above from its caches, even if the disk is dead.
-			if err := pooldir.CheckDisk(pool.Path); err != nil {
-				return problemFinding("pool %q: its disk fails: %v; see the kernel's log: dmesg | tail", pool.Name, err)
-			}
-		}
+	if err := checkPoolDisk(ctx, config.DataDir, pool, used); err != nil {
+		return problemFinding("pool %q: %s", pool.Name, errorTextWithoutSentinel(err))
 	}
-	return okFinding("%s, %s free", pool.Path, cairn.FormatSize(int64(space.Bavail)*space.Bsize))
+	free := cairn.FormatSize(int64(space.Bavail) * space.Bsize)
+	if space.Bavail < space.Blocks/20 {
+		return adviceFinding("%s has only %s free; delete snapshots or files, or enlarge the pool", pool.Path, free)
+	}
+	return okFinding("%s, %s free", pool.Path, free)
+}
+
+// checkPoolDisk returns an error unless the directory has the pool's current disk, and that responds.
+func checkPoolDisk(ctx context.Context, dataDir string, pool node.PoolConfig, wasUsed bool) error {
+	identity, err := cluster.DescribeIdentity(dataDir)
+	if err != nil {
+		return nil //nolint:nilerr // checkDataDir reports it.
+	}
+	id := cairn.MakePoolID(identity.Node, pool.Name)
+	if err := pooldir.Check(pool.Path, id); errors.Is(err, pooldir.ErrNoMark) && !wasUsed {
+		return nil
+	} else if err != nil {
+		return fmt.Errorf("%s: %w", pool.Path, err)
+	}
+	// The kernel answers the other checks from its caches, even if the disk is dead.
+	if err := pooldir.CheckDisk(pool.Path); err != nil {
+		return fmt.Errorf("its disk fails: %w; see the kernel's log: dmesg | tail", err)
+	}
+	return pools.CheckDirectoryIsCurrent(ctx, dataDir, id, pool.Path)
 }
 
 func checkNFSServer(ctx context.Context) Finding {

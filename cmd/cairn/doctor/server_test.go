@@ -2,6 +2,7 @@ package doctor
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -141,7 +142,7 @@ func TestMissingNFTablesIsOnlyAdvice(t *testing.T) {
 }
 
 // An immutable file stands for a disk that rejects writes, while the kernel still has it in its cache.
-func TestPoolWhoseDiskFailsIsAProblem(t *testing.T) {
+func TestOutdatedOrFailedDiskIsAProblem(t *testing.T) {
 	config := node.Config{DataDir: filepath.Join(t.TempDir(), "data")}
 	pool := node.PoolConfig{Name: "data", Driver: node.DriverDir, Path: t.TempDir()}
 	id, err := cluster.Init(cluster.InitConfig{DataDir: config.DataDir, NodeName: "n1", ClusterName: "c", Hosts: []string{"127.0.0.1"}})
@@ -155,11 +156,18 @@ func TestPoolWhoseDiskFailsIsAProblem(t *testing.T) {
 	if err := driver.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if got := checkPoolDirectory(config, pool); got.Level != OK {
+	if got := checkPoolDirectory(t.Context(), config, pool); got.Level == Problem {
 		t.Fatalf("working disk: %+v", got)
 	}
+	record := filepath.Join(config.DataDir, "pools-last-use", pool.Name)
+	if err := errors.Join(os.Mkdir(filepath.Dir(record), 0o700), os.WriteFile(record, []byte("2027-01-01T00:00:00Z\n"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	if got := checkPoolDirectory(t.Context(), config, pool); got.Level != Problem || !strings.Contains(got.Text, "outdated copy") {
+		t.Errorf("outdated disk: %+v", got)
+	}
 	makeImmutable(t, filepath.Join(pool.Path, pooldir.PoolFile))
-	if got := checkPoolDirectory(config, pool); got.Level != Problem || !strings.Contains(got.Text, "its disk fails") {
+	if got := checkPoolDirectory(t.Context(), config, pool); got.Level != Problem || !strings.Contains(got.Text, "its disk fails") {
 		t.Errorf("failed disk: %+v", got)
 	}
 }
