@@ -149,6 +149,9 @@ func (r mailer) connect(ctx context.Context) (*mail.Client, *smtp.Client, error)
 		return nil, nil, err
 	}
 	session, err := client.DialToSMTPClientWithContext(ctx)
+	if err != nil && strings.Contains(err.Error(), "does not support STARTTLS") { // The library has no sentinel.
+		err = errors.New("it offers no STARTTLS; to send without encryption, choose the TLS mode none")
+	}
 	return client, session, err
 }
 

@@ -33,7 +33,7 @@ func TestMailNeedsTrustedTLSAndLogin(t *testing.T) {
 		"wrong password":     {cairn.MailStartTLS, func(r *mailer) { r.password = "wrong" }, "the login is rejected: SMTP AUTH failed: 535"},
 		"rejected recipient": {cairn.MailNoTLS, func(r *mailer) { r.route.To = []string{"unknown@example.com"} }, "550"},
 		"rejected name":      {cairn.MailNoTLS, func(r *mailer) { r.route.EHLO = "n1" }, "504"},
-		"no downgrade":       {cairn.MailNoTLS, func(r *mailer) { r.route.TLS = cairn.MailStartTLS }, "does not support STARTTLS"},
+		"no downgrade":       {cairn.MailNoTLS, func(r *mailer) { r.route.TLS = cairn.MailStartTLS }, "offers no STARTTLS"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			server := smtptest.Start(t, test.mode)
