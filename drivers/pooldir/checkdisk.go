@@ -13,12 +13,19 @@ import (
 // It both reads and writes, because neither is enough: btrfs serves small files from its cache
 // despite O_DIRECT, and a full file system may reject the write before it reaches the disk.
 func CheckDisk(pool string) error {
-	marker := filepath.Join(pool, PoolFile)
-	// EINVAL means that the file system has no direct I/O.
-	if err := readDirect(marker); err != nil && !errors.Is(err, unix.EINVAL) {
+	if err := CheckReadable(pool); err != nil {
 		return err
 	}
-	if err := touchAndSync(marker); !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
+	if err := touchAndSync(filepath.Join(pool, PoolFile)); !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EDQUOT) {
+		return err
+	}
+	return nil
+}
+
+// CheckReadable is the part of CheckDisk that changes nothing.
+func CheckReadable(pool string) error {
+	// EINVAL means that the file system has no direct I/O.
+	if err := readDirect(filepath.Join(pool, PoolFile)); !errors.Is(err, unix.EINVAL) {
 		return err
 	}
 	return nil

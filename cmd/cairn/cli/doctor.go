@@ -55,7 +55,7 @@ func (a *App) newDoctorCmd() *cobra.Command {
 and also versions of storage tools, kernel modules, limits, disk space, clocks, ports, the MTU between nodes, and
 certificates that expire soon.
 
-It changes no data, and each finding says what to do. To check other nodes, it queries the cluster using the client
+It changes nothing, and each finding says what to do. To check other nodes, it queries the cluster using the client
 configuration in $CAIRN_CONFIG or ~/.config/cairn/config.toml. The exit code is 1 if there is a problem.`,
 	}, nil, func(ctx context.Context, config node.Config, _ []string) error {
 		findings := doctor.Run(ctx, append(doctor.Server(config), doctor.Machine(config)...))

@@ -107,7 +107,7 @@ server itself lacks the capability to load modules.`,
 	serve := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if check && loadModules {
-			return usagef("server: --check only inspects the machine, so it cannot be combined with --load-modules")
+			return usagef("server: --check changes nothing, so it cannot be combined with --load-modules")
 		}
 		if err := node.CheckCommandVersion(commandVersion); err != nil {
 			return err

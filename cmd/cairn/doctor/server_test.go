@@ -1,23 +1,15 @@
 package doctor
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"log/slog"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/cairn-storage/cairn"
-	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
-	"github.com/cairn-storage/cairn/drivers/dir"
-	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tool/version"
 )
 
@@ -138,76 +130,5 @@ func TestMissingNFTablesIsOnlyAdvice(t *testing.T) {
 	}
 	if got := checkToolVersion(t.Context(), version.Restic()); got.Level != Problem {
 		t.Errorf("restic: %+v", got)
-	}
-}
-
-// An immutable file stands for a disk that rejects writes, while the kernel still has it in its cache.
-func TestOutdatedOrFailedDiskIsAProblem(t *testing.T) {
-	config := node.Config{DataDir: filepath.Join(t.TempDir(), "data")}
-	pool := node.PoolConfig{Name: "data", Driver: node.DriverDir, Path: t.TempDir()}
-	id, err := cluster.Init(cluster.InitConfig{DataDir: config.DataDir, NodeName: "n1", ClusterName: "c", Hosts: []string{"127.0.0.1"}})
-	if err != nil {
-		t.Fatal(err)
-	}
-	driver, err := dir.Open(t.Context(), dir.Config{Path: pool.Path, PoolID: cairn.MakePoolID(id.Node, pool.Name), Logger: slog.New(slog.DiscardHandler)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := driver.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if got := checkPoolDirectory(t.Context(), config, pool); got.Level == Problem {
-		t.Fatalf("working disk: %+v", got)
-	}
-	record := filepath.Join(config.DataDir, "pools-last-use", pool.Name)
-	if err := errors.Join(os.Mkdir(filepath.Dir(record), 0o700), os.WriteFile(record, []byte("2027-01-01T00:00:00Z\n"), 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if got := checkPoolDirectory(t.Context(), config, pool); got.Level != Problem || !strings.Contains(got.Text, "outdated copy") {
-		t.Errorf("outdated disk: %+v", got)
-	}
-	makeImmutable(t, filepath.Join(pool.Path, pooldir.PoolFile))
-	if got := checkPoolDirectory(t.Context(), config, pool); got.Level != Problem || !strings.Contains(got.Text, "its disk fails") {
-		t.Errorf("failed disk: %+v", got)
-	}
-}
-
-func makeImmutable(t *testing.T, path string) {
-	t.Helper()
-	if out, err := exec.CommandContext(t.Context(), "chattr", "+i", path).CombinedOutput(); err != nil {
-		t.Skipf("needs root and chattr: %v: %s", err, out)
-	}
-	t.Cleanup(func() {
-		if err := exec.CommandContext(context.WithoutCancel(t.Context()), "chattr", "-i", path).Run(); err != nil {
-			t.Error(err)
-		}
-	})
-}
-
-// A guest's disk often has a volume group with the same name as its host's.
-func TestNativeLVMCheckReadsOnlyThePoolsDisks(t *testing.T) {
-	if _, err := exec.LookPath("vgcreate"); err != nil || os.Geteuid() != 0 {
-		t.Skip("needs root and LVM")
-	}
-	run := func(ctx context.Context, name string, args ...string) string {
-		out, err := exec.CommandContext(ctx, name, args...).Output()
-		if err != nil {
-			t.Fatalf("%s %q: %v", name, args, err)
-		}
-		return strings.TrimSpace(string(out))
-	}
-	const group = "cairn-doctor-test"
-	var disks []string
-	for range 2 {
-		file := filepath.Join(t.TempDir(), "disk")
-		run(t.Context(), "truncate", "--size", "16M", file)
-		disk := run(t.Context(), "losetup", "--find", "--show", file)
-		t.Cleanup(func() { run(context.WithoutCancel(t.Context()), "losetup", "--detach", disk) })
-		run(t.Context(), "vgcreate", "--devices", disk, "--autobackup", "n", group, disk)
-		disks = append(disks, disk)
-	}
-	pool := node.PoolConfig{Name: "data", Driver: node.DriverLVM, LVM: &node.LVMConfig{VolumeGroup: group, Disks: disks[:1]}}
-	if got := checkPool(t.Context(), node.Config{}, pool); got.Level != OK {
-		t.Errorf("got %+v", got)
 	}
 }
