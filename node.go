@@ -27,7 +27,7 @@ type Node struct {
 	ShareServers ShareServerSupport `json:",omitzero" since:"8"`
 	// DuplicateAddress is the address of the last rejected copy since the node registered.
 	DuplicateAddress string `json:",omitzero" since:"9"`
-	// Network is the zero value if no fault is known. A registration resets it.
+	// Network is the zero value if no fault is known. A registration clears blame.
 	Network NetworkFault `json:",omitzero" since:"9"`
 	// MaintenanceUntil is when the node's maintenance window expires, or 0 if it has none. Its
 	// replicas are not rebuilt during the window.

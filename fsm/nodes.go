@@ -85,8 +85,8 @@ func (c *RegisterNode) apply(tx *Tx) (string, error) {
 	if row.Portal == "" { // A node that has just started may not know yet that it can report one.
 		row.Portal = old.Portal
 	}
-	// A node also registers when a pool changes, which says nothing about its links. Blame ends here,
-	// because a registration marks the node up.
+	// A node also registers when a pool changes, which says nothing about its links. A registration
+	// clears blame, because it marks the node up.
 	if !old.Network.IsBlamed && tx.hasVersion(lastingLinkFaultVersion) {
 		row.Network = old.Network
 	}

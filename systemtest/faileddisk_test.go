@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -12,6 +11,7 @@ import (
 	"time"
 
 	"github.com/cairn-storage/cairn/chaos/local"
+	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
 
 // TestFailedDiskIsReplacedWhileServerRuns shuts down the file system under the primary of a busy
@@ -79,7 +79,7 @@ func TestRejoinedNodeWaitsForItsNewDisk(t *testing.T) {
 		c := startCluster(t, 3)
 		s, others := c.Servers()[2], c.Servers()[:2]
 		pool, dir := s.Name+"/extra", filepath.Join(t.TempDir(), "extra")
-		oldDisk, newDisk := attachBlankDisk(t), attachBlankDisk(t)
+		oldDisk, newDisk := disktest.Device(t, t.TempDir(), 1<<30), disktest.Device(t, t.TempDir(), 1<<30)
 		t.Cleanup(func() { _ = errors.Join(s.Kill(), syscall.Unmount(dir, syscall.MNT_DETACH)) })
 		awaitPool := func(text string) {
 			c.waitUntil(2*time.Minute, "a pool with: "+text, func(context.Context) (bool, error) {
@@ -87,12 +87,29 @@ func TestRejoinedNodeWaitsForItsNewDisk(t *testing.T) {
 			})
 		}
 		c.mustRun(nil, "pool", "add", pool, dir, "--device", oldDisk, "--format", "--filesystem", "ext4")
-		c.mustSucceed(syscall.Unmount(dir, syscall.MNT_DETACH))
+
+		// The same disk, accepted although it counts as outdated, must still be mounted at a start.
+		restart := func() {
+			c.mustSucceed(errors.Join(syscall.Unmount(dir, syscall.MNT_DETACH), s.Start(), c.AwaitUp(t.Context(), s)))
+		}
+		awaitHealth := func() {
+			c.waitUntil(time.Minute, "a healthy cluster", func(context.Context) (bool, error) { return c.runCLI("status").code == 0, nil })
+		}
+		c.mustSucceed(errors.Join(s.Kill(), os.WriteFile(filepath.Join(dir, ".cairn-last-use"), []byte("2020-01-01T00:00:00Z\n"), 0o600)))
+		restart()
+		awaitPool("outdated copy")
+		c.mustRun(nil, "pool", "replace", pool, "--yes")
+		awaitHealth()
+		c.mustSucceed(s.Kill())
+		restart()
+		awaitHealth()
+
+		c.mustSucceed(syscall.Unmount(dir, syscall.MNT_DETACH)) // It fails unless the server has mounted the disk.
 		awaitPool("can be unmounted")
 		c.runCLI("pool", "add", pool, dir, "--device", newDisk, "--format", "--filesystem", "ext4").expectFailure(t, exitConflict, "cairn pool replace "+pool)
 		c.mustSucceed(errors.Join(execCommand("mkfs.ext4", "-q", newDisk), execCommand("mount", newDisk, dir)))
 		c.mustRun(nil, "pool", "replace", pool, "--yes")
-		c.waitUntil(time.Minute, "a healthy cluster", func(context.Context) (bool, error) { return c.runCLI("status").code == 0, nil })
+		awaitHealth()
 
 		c.mustSucceed(errors.Join(s.Kill(), syscall.Unmount(dir, syscall.MNT_DETACH), os.RemoveAll(s.DataDir())))
 		var token cliResult
@@ -107,20 +124,4 @@ func TestRejoinedNodeWaitsForItsNewDisk(t *testing.T) {
 		awaitPool("storage is missing")
 		c.runCLI("pool", "replace", pool, "--yes").expectFailure(t, exitPrecondition, "nothing is mounted")
 	})
-}
-
-// attachBlankDisk returns a loop device.
-func attachBlankDisk(t *testing.T) string {
-	t.Helper()
-	image := filepath.Join(t.TempDir(), "image")
-	if err := execCommand("truncate", "--size", "1G", image); err != nil {
-		t.Fatal(err)
-	}
-	out, err := exec.CommandContext(t.Context(), "losetup", "--find", "--show", image).Output()
-	if err != nil {
-		t.Fatalf("losetup: %v", err)
-	}
-	device := strings.TrimSpace(string(out))
-	t.Cleanup(func() { _ = execCommand("losetup", "--detach", device) }) // The kernel defers that while it is mounted.
-	return device
 }

@@ -79,14 +79,12 @@ func (p *Pool) Replace(ctx context.Context, dry bool) error {
 	if err := p.checkMounted(); err != nil || dry {
 		return err
 	}
-	if err := p.storage.Load().recreateEmptyPool(ctx); err != nil {
-		return err
-	}
-	p.isReplaced.Store(true)
-	if p.Config.Replaced != nil {
-		p.Config.Replaced()
-	}
-	return nil
+	return p.storage.Load().recreateEmptyPool(ctx, func() {
+		p.isReplaced.Store(true)
+		if p.Config.Replaced != nil {
+			p.Config.Replaced()
+		}
+	})
 }
 
 func (p *Pool) openDriver(ctx context.Context, used bool) (drivers.Pool, error) {

@@ -38,12 +38,18 @@ type storage struct {
 	attempted       chan struct{} // closed after the first attempt to open
 	ready           chan struct{} // closed once driver is set; driver never changes after that
 	done            chan struct{}
-	replaceRequests chan chan error // requests to create an empty pool in place of the lost one
+	replaceRequests chan replaceRequest
 
 	driver drivers.Pool
 
 	mu      sync.Mutex
 	lastErr error
+}
+
+// replaceRequest asks for an empty pool in place of the lost one.
+type replaceRequest struct {
+	replaced func() // is called after a success, even if the requester has stopped waiting
+	result   chan error
 }
 
 // openStorageAsync returns a pool's storage immediately, and opens its driver in a background
@@ -52,7 +58,7 @@ func openStorageAsync(ctx context.Context, used bool, open func(ctx context.Cont
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	s := &storage{
 		open: open, used: used, cancel: cancel, attempted: make(chan struct{}), ready: make(chan struct{}), done: make(chan struct{}),
-		replaceRequests: make(chan chan error), lastErr: fmt.Errorf("does not answer yet: %w", cairn.ErrUnavailable),
+		replaceRequests: make(chan replaceRequest), lastErr: fmt.Errorf("does not answer yet: %w", cairn.ErrUnavailable),
 	}
 	go s.openWithRetries(ctx)
 	return s
@@ -69,13 +75,15 @@ func (s *storage) openWithRetries(ctx context.Context) {
 		select {
 		case <-time.After(openInterval):
 			err = s.tryOpen(ctx, true)
-		case result := <-s.replaceRequests:
+		case request := <-s.replaceRequests:
 			if err = s.tryOpen(ctx, true); err == nil {
-				result <- fmt.Errorf("its storage is available again, so it was not replaced: %w", cairn.ErrPrecondition)
+				request.result <- fmt.Errorf("its storage is available again, so it was not replaced: %w", cairn.ErrPrecondition)
 				return
 			}
-			err = s.tryOpen(ctx, false)
-			result <- err
+			if err = s.tryOpen(ctx, false); err == nil {
+				request.replaced()
+			}
+			request.result <- err
 		case <-ctx.Done():
 			return
 		}
@@ -126,10 +134,10 @@ func (s *storage) lastError() error {
 }
 
 // recreateEmptyPool creates an empty pool at the location of the lost storage.
-func (s *storage) recreateEmptyPool(ctx context.Context) error {
+func (s *storage) recreateEmptyPool(ctx context.Context, replaced func()) error {
 	result := make(chan error, 1)
 	select {
-	case s.replaceRequests <- result:
+	case s.replaceRequests <- replaceRequest{replaced, result}:
 	case <-s.ready:
 		return fmt.Errorf("its storage is available, so it was not replaced: %w", cairn.ErrPrecondition)
 	case <-ctx.Done():

@@ -136,7 +136,7 @@ func TestHungDiskBlocksNeitherOpenNorClose(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if err := pools[1].storage.Load().recreateEmptyPool(ctx); !errors.Is(err, cairn.ErrTimeout) {
+		if err := pools[1].storage.Load().recreateEmptyPool(ctx, nil); !errors.Is(err, cairn.ErrTimeout) {
 			t.Errorf("replace: %v", err)
 		}
 		mustSucceed(t, pools.Close())

@@ -112,7 +112,7 @@ func (p *fakePVS) Run(_ context.Context, c tool.Cmd) (tool.Result, error) {
 }
 
 // The text is that of LVM 2.03.16 for two disks with a group each.
-func TestDuplicateGroupIsNoLostDisk(t *testing.T) {
+func TestDuplicateGroupIsNotALostDisk(t *testing.T) {
 	err := messages.Diagnose(&tool.ExitError{Code: 5, Stderr: []byte(`  WARNING: VG name vg is used by VGs sNU9pY-mIZh-vJAU-2hsE-01QT-eF6E-MytiMF and kNcLmo-4v5N-ghxz-UIqW-R91E-k4Sd-aeQ0Rx.
   Fix duplicate VG names with vgrename uuid, a device filter, or system IDs.
   Multiple VGs found with the same name: skipping vg

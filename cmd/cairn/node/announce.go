@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"time"
@@ -36,28 +37,54 @@ func (n *Node) publishNodeAndPools(ctx context.Context) error {
 	defer release()
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	id, live := n.member.Identity(), n.live.Load()
-	rows, err := n.core.DescribePools(ctx, n.describePool)
+	if !n.isDecodedByAll(fsm.AddedPoolsVersion) {
+		defer n.republishIfPoolStorageDiffers()
+	}
+	rows, err := n.describePools(ctx)
 	if err != nil {
 		return err
 	}
-	for i := range rows {
-		row, settings := &rows[i], n.findPoolSpec(rows[i].Name)
-		row.ReservedPercent, row.OverSubscriptionPercent, row.Storage = settings.ReservedPercent, settings.OverSubscriptionPercent, settings.Storage
-		if row.Mount = ""; n.isDecodedByAll(fsm.PoolMountsVersion) {
-			row.Mount = n.pools.Find(row.ID).Mount()
-		}
-	}
-	if !n.isDecodedByAll(fsm.AddedPoolsVersion) {
-		for i := range rows {
-			rows[i].Storage = cairn.PoolStorage{}
-		}
-		defer n.republishIfPoolStorageDiffers()
-	}
+	id, live := n.member.Identity(), n.live.Load()
 	return n.member.Announce(ctx, cairn.Node{
 		ID: id.Node, Name: id.Name, Address: n.config.advertisedAddress(n.config.Listen), HTTPAddress: n.config.advertisedAddress(n.config.HTTP),
 		Zone: live.Zone, Labels: live.Labels, State: cairn.NodeUp, CommandVersion: fsm.CurrentVersion, Portal: n.portalToPublish(),
 	}, rows)
+}
+
+// publishPools registers only the pools. A registration of the node would make its shares resume.
+func (n *Node) publishPools(ctx context.Context) error {
+	release, err := n.pools.Pin(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	rows, err := n.describePools(ctx)
+	if err != nil {
+		return err
+	}
+	self := n.member.Identity().Node
+	result, err := n.member.Apply(ctx, fsm.Meta{At: time.Now().UnixNano(), Actor: "node/" + string(self)}, &fsm.RegisterPools{Node: self, Pools: rows})
+	return cmp.Or(err, result.Err)
+}
+
+// describePools returns the records of the pinned pools, without the fields that another node might
+// not decode.
+func (n *Node) describePools(ctx context.Context) ([]cairn.Pool, error) {
+	rows, err := n.core.DescribePools(ctx, n.describePool)
+	for i := range rows {
+		row, settings := &rows[i], n.findPoolSpec(rows[i].Name)
+		row.ReservedPercent, row.OverSubscriptionPercent = settings.ReservedPercent, settings.OverSubscriptionPercent
+		row.Storage, row.Mount = cairn.PoolStorage{}, ""
+		if n.isDecodedByAll(fsm.AddedPoolsVersion) {
+			row.Storage = settings.Storage
+		}
+		if n.isDecodedByAll(fsm.PoolMountsVersion) {
+			row.Mount = n.pools.Find(row.ID).Mount()
+		}
+	}
+	return rows, err
 }
 
 // describePool returns the record of a working pool, with the capabilities that depend on the node.

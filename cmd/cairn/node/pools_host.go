@@ -123,17 +123,25 @@ func (n *Node) republishIfPoolStorageDiffers() {
 // republishMissingMounts follows a registration that had to omit cairn.Pool.Mount, as before the last
 // node is upgraded.
 func (n *Node) republishMissingMounts(ctx context.Context) {
-	for ticks := time.Tick(time.Second); !n.member.Announced() || !n.isDecodedByAll(fsm.PoolMountsVersion); {
+	isMissing := func(p *pools.Pool) bool {
+		row := n.member.View().Pool(p.ID)
+		return row != nil && p.Mount() != "" && row.Mount != p.Mount()
+	}
+	for pause := time.Second; ; {
 		select {
-		case <-ticks:
+		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
-	}
-	if slices.ContainsFunc(n.pools.Current(), func(p *pools.Pool) bool {
-		row := n.member.View().Pool(p.ID)
-		return p.Mount() != "" && (row == nil || row.Mount != p.Mount())
-	}) {
-		n.requestNodeRepublish()
+		if !n.member.Announced() || !n.isDecodedByAll(fsm.PoolMountsVersion) {
+			continue
+		}
+		if !slices.ContainsFunc(n.pools.Current(), isMissing) {
+			return
+		}
+		if err := n.publishPools(ctx); err != nil && ctx.Err() == nil {
+			n.logger.Warn("cannot record how the pools are mounted; retrying", "error", err)
+		}
+		pause = time.Minute
 	}
 }

@@ -7,7 +7,7 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-func TestGuestsPortsAreNoUplinks(t *testing.T) {
+func TestGuestsPortsAreNotUplinks(t *testing.T) {
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Index: 7}}
 	port := func(name string) netlink.LinkAttrs { return netlink.LinkAttrs{Name: name, MasterIndex: bridge.Index} }
 	others := []netlink.Link{

@@ -150,7 +150,7 @@ func (r mailer) connect(ctx context.Context) (*mail.Client, *smtp.Client, error)
 	}
 	session, err := client.DialToSMTPClientWithContext(ctx)
 	if err != nil && strings.Contains(err.Error(), "does not support STARTTLS") { // The library has no sentinel.
-		err = errors.New("it offers no STARTTLS; to send without encryption, choose the TLS mode none")
+		err = errors.New("it offers no STARTTLS; to send without encryption, choose the TLS mode none, and no login")
 	}
 	return client, session, err
 }

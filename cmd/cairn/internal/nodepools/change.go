@@ -143,22 +143,26 @@ func (m *Manager) add(ctx, serving context.Context, want Spec, disk newpool.Disk
 	return nil
 }
 
-// forgetFormattedDisk keeps the node from mounting a disk that was replaced. After a rejoin, nothing
-// else would show that it is outdated.
-func (m *Manager) forgetFormattedDisk(name string) {
-	// The replacement has happened, so the caller's deadline must not end this.
-	ctx, cancel := context.WithTimeout(context.Background(), poolChangeTimeout)
-	defer cancel()
-	if findSpec(m.state.Load().listed, name).Storage.UUID == "" {
+// recordNewDisk keeps the node from mounting a disk that was replaced. After a rejoin, nothing else
+// would show that it is outdated. The new disk may be a copy of the old one, and then retains its UUID.
+func (m *Manager) recordNewDisk(spec Spec) {
+	if spec.Storage.UUID == "" {
 		return
 	}
-	err := m.runChange(ctx, func(context.Context, context.Context) error {
+	// The replacement has happened, so the caller's deadline must not cancel this.
+	ctx, cancel := context.WithTimeout(context.Background(), poolChangeTimeout)
+	defer cancel()
+	err := m.runChange(ctx, func(ctx, _ context.Context) error {
+		id, err := newpool.FormattedUUID(ctx, tool.NewMachine(), spec.Path())
+		if err != nil {
+			return err
+		}
 		m.pinned.Lock()
 		defer m.pinned.Unlock()
 		next := &state{m.Current(), slices.Clone(m.state.Load().listed)}
 		for i := range next.listed {
-			if next.listed[i].Name == name {
-				next.listed[i].Storage.UUID = ""
+			if next.listed[i].Name == spec.Name {
+				next.listed[i].Storage.UUID = id
 			}
 		}
 		m.state.Store(next)
@@ -166,7 +170,7 @@ func (m *Manager) forgetFormattedDisk(name string) {
 		return m.writer.write(next.listed)
 	})
 	if err != nil {
-		m.Logger.Error("cannot record that the pool's disk was replaced; detach the old disk before the next start", "pool", name, "error", err)
+		m.Logger.Error("cannot record that the pool's disk was replaced; detach the old disk before the next start", "pool", spec.Name, "error", err)
 	}
 }
 

@@ -124,7 +124,7 @@ func (m *Manager) newPoolConfig(spec Spec) pools.Config {
 			}
 			return newpool.Mount(ctx, tool.NewMachine(), lvm.LocalDisks, spec.Storage.UUID, spec.Path())
 		},
-		Replaced: func() { m.forgetFormattedDisk(spec.Name) },
+		Replaced: func() { m.recordNewDisk(spec) },
 		Open: func(ctx context.Context, id cairn.PoolID, wasUsed bool) (drivers.Pool, error) {
 			return m.Host.OpenDriver(ctx, id, spec, wasUsed)
 		},
