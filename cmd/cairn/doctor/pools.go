@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,9 @@ import (
 	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/drivers/tool"
 )
+
+// diskReadTimeout leaves time for the pool's other checks.
+const diskReadTimeout = checkTimeout / 2
 
 func checkPool(ctx context.Context, config node.Config, pool node.PoolConfig) Finding {
 	var query tool.Cmd
@@ -99,7 +103,10 @@ func checkPoolDirectory(ctx context.Context, config node.Config, pool node.PoolC
 	} else if err != nil {
 		return problemFinding("pool %q: cannot write to %s: %v; correct path, or run this command as the server's user", pool.Name, pool.Path, err)
 	}
-	if err := checkPoolDisk(ctx, config.DataDir, pool, used); err != nil {
+	// A disk that is merely busy must not prevent a reload or a restart.
+	if err := checkPoolDisk(ctx, config.DataDir, pool, used); errors.Is(err, cairn.ErrTimeout) {
+		return adviceFinding("%s did not answer a read within %s; its disk is busy or hangs; see the kernel's log: dmesg | tail", pool.Path, diskReadTimeout)
+	} else if err != nil {
 		return problemFinding("pool %q: %s", pool.Name, errorTextWithoutSentinel(err))
 	}
 	free := cairn.FormatSize(int64(space.Bavail) * space.Bsize)
@@ -109,7 +116,8 @@ func checkPoolDirectory(ctx context.Context, config node.Config, pool node.PoolC
 	return okFinding("%s, %s free", pool.Path, free)
 }
 
-// checkPoolDisk returns an error if the directory lacks the pool's current disk, or a read of it fails.
+// checkPoolDisk returns an error if the directory lacks the pool's current disk, or a read of it
+// fails. It returns cairn.ErrTimeout if the disk is current, but does not answer.
 func checkPoolDisk(ctx context.Context, dataDir string, pool node.PoolConfig, wasUsed bool) error {
 	identity, err := cluster.DescribeIdentity(dataDir)
 	if err != nil {
@@ -122,11 +130,11 @@ func checkPoolDisk(ctx context.Context, dataDir string, pool node.PoolConfig, wa
 		return fmt.Errorf("%s: %w", pool.Path, err)
 	}
 	// The kernel answers the other checks from its caches, even if the disk is dead.
-	readCtx, cancel := context.WithTimeout(ctx, checkTimeout/2)
+	readCtx, cancel := context.WithTimeout(ctx, diskReadTimeout)
 	defer cancel()
-	// A disk that is merely busy must not prevent a reload or a restart.
-	if err := calls.RunWithContext(readCtx, func() error { return pooldir.CheckReadable(pool.Path) }); err != nil && readCtx.Err() == nil {
-		return fmt.Errorf("its disk has failed: %w; see the kernel's log: dmesg | tail", err)
+	readErr := calls.RunWithContext(readCtx, func() error { return pooldir.CheckReadable(pool.Path) })
+	if readErr != nil && !errors.Is(readErr, cairn.ErrTimeout) {
+		return fmt.Errorf("its disk has failed: %w; see the kernel's log: dmesg | tail", readErr)
 	}
-	return pools.CheckDirectoryIsCurrent(ctx, dataDir, id, pool.Path)
+	return cmp.Or(pools.CheckDirectoryIsCurrent(ctx, dataDir, id, pool.Path), readErr)
 }

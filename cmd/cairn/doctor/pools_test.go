@@ -12,8 +12,28 @@ import (
 	"github.com/cairn-storage/cairn/cluster"
 	"github.com/cairn-storage/cairn/cmd/cairn/node"
 	"github.com/cairn-storage/cairn/drivers/dir"
+	"github.com/cairn-storage/cairn/drivers/pooldir"
 	"github.com/cairn-storage/cairn/internal/testkit/disktest"
 )
+
+// createPool creates a node with a dir pool on the device.
+func createPool(t *testing.T, device string) (node.Config, node.PoolConfig) {
+	t.Helper()
+	config := node.Config{DataDir: filepath.Join(t.TempDir(), "data")}
+	pool := node.PoolConfig{Name: "data", Driver: node.DriverDir, Path: disktest.Mount(t, device)}
+	id, err := cluster.Init(cluster.InitConfig{DataDir: config.DataDir, NodeName: "n1", ClusterName: "c", Hosts: []string{"127.0.0.1"}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	driver, err := dir.Open(t.Context(), dir.Config{Path: pool.Path, PoolID: cairn.MakePoolID(id.Node, pool.Name), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := driver.Close(); err != nil {
+		t.Fatal(err)
+	}
+	return config, pool
+}
 
 func TestNativeFindingsForAPoolsDisk(t *testing.T) {
 	for name, test := range map[string]struct {
@@ -40,24 +60,28 @@ func TestNativeFindingsForAPoolsDisk(t *testing.T) {
 		}, Problem, "outdated copy"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			config, device := node.Config{DataDir: filepath.Join(t.TempDir(), "data")}, disktest.Formatted(t, "ext4")
-			pool := node.PoolConfig{Name: "data", Driver: node.DriverDir, Path: disktest.Mount(t, device)}
-			id, err := cluster.Init(cluster.InitConfig{DataDir: config.DataDir, NodeName: "n1", ClusterName: "c", Hosts: []string{"127.0.0.1"}})
-			if err != nil {
-				t.Fatal(err)
-			}
-			driver, err := dir.Open(t.Context(), dir.Config{Path: pool.Path, PoolID: cairn.MakePoolID(id.Node, pool.Name), Logger: slog.New(slog.DiscardHandler)})
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := driver.Close(); err != nil {
-				t.Fatal(err)
-			}
+			device := disktest.Formatted(t, "ext4")
+			config, pool := createPool(t, device)
 			test.damage(t, config.DataDir, pool.Path, device)
 			if got := checkPool(t.Context(), config, pool); got.Level != test.level || !strings.Contains(got.Text, test.text) {
 				t.Errorf("got %+v, want %s with %q", got, test.level, test.text)
 			}
 		})
+	}
+}
+
+func TestNativeDiskThatHangsIsNotOK(t *testing.T) {
+	below := disktest.Mount(t, disktest.Formatted(t, "ext4"))
+	device := disktest.Device(t, below, 64<<20)
+	disktest.Run(t, "mkfs.ext4", "-q", device)
+	config, pool := createPool(t, device)
+	// A direct read first writes the file's dirty pages, and the frozen disk blocks that.
+	tag := filepath.Join(pool.Path, pooldir.PoolFile)
+	disktest.Run(t, "dd", "if="+tag, "of="+tag, "conv=notrunc")
+	disktest.Run(t, "fsfreeze", "--freeze", below)
+	defer disktest.Run(t, "fsfreeze", "--unfreeze", below)
+	if got := checkPool(t.Context(), config, pool); got.Level != Advice || !strings.Contains(got.Text, "did not answer") {
+		t.Errorf("got %+v, want advice about a disk that does not answer", got)
 	}
 }
 
