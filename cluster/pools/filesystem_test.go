@@ -1,8 +1,13 @@
 package pools
 
 import (
+	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/cairn-storage/cairn"
 )
 
 func TestMissingPoolDirectoryHasItsParentsFileSystem(t *testing.T) {
@@ -41,5 +46,20 @@ func TestReplacementMustBeMountedLikeTheOldDisk(t *testing.T) {
 				t.Errorf("got %v, want it accepted: %t", err, test.isAccepted)
 			}
 		})
+	}
+}
+
+func TestFailedWriteRetainsTheOldMarkerFile(t *testing.T) {
+	p := &Pool{dataDir: t.TempDir(), Config: Config{Name: "data", Path: "/proc/self"}}
+	mustSucceed(t, p.recordUse())
+	temporary := filepath.Join(p.dataDir, "pools", ".data.tmp")
+	mustSucceed(t, os.Symlink("/dev/full", temporary))
+	if names, err := ListOpenedBefore(p.dataDir); err != nil || !slices.Equal(names, []string{"data"}) {
+		t.Errorf("pools = %q, %v; want only data", names, err)
+	}
+	p.Config.Path = "/proc"
+	mustSucceed(t, p.recordUse())
+	if mount, err := readEarlierMount(p.dataDir, "data"); err != nil || mount != cairn.MountParent {
+		t.Errorf("marker file says %q, %v; want %q", mount, err, cairn.MountParent)
 	}
 }

@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
 	"github.com/cairn-storage/cairn/cluster"
+	"github.com/cairn-storage/cairn/drivers/record"
 )
 
 // ownFileSystem is the text in a pool's marker file that says that the pool has its own file
@@ -95,7 +97,9 @@ func ListOpenedBefore(dataDir string) (names []string, _ error) {
 		return nil, nil
 	}
 	for _, entry := range entries {
-		names = append(names, entry.Name())
+		if !strings.HasPrefix(entry.Name(), ".") { // A crash can leave a temporary file.
+			names = append(names, entry.Name())
+		}
 	}
 	return names, err
 }
@@ -131,7 +135,8 @@ func (p *Pool) recordUse() error {
 	if readErr == nil && string(old) == text {
 		return nil
 	}
-	err = os.WriteFile(path, []byte(text), 0o600)
+	// The write is atomic, because an empty file would say that the pool is on the system disk.
+	err = record.WriteFile(path, []byte(text), 0o600)
 	if err != nil && (readErr != nil || !errors.Is(err, unix.ENOSPC)) {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
