@@ -41,6 +41,8 @@ type memoryObject struct {
 	newest    uint64
 	head      uint64 // Creation order of the snapshot on which the live data is based.
 	isDeleted bool   // Tells storeObject to delete the object.
+
+	incomplete cairn.SnapshotID // Only a test sets it, to stand for an interrupted receive.
 }
 
 func newMemoryDisk(name string) *memoryDisk {
@@ -91,6 +93,9 @@ func (p *memoryPool) loadObject(id cairn.ReplicaID) (memoryObject, error) {
 		object.Object.Snapshots = append(object.Object.Snapshots, drivers.SnapshotObject{
 			ID: snap, Ready: true, Root: object.Root + "@" + string(snap), Order: object.orders[snap],
 		})
+	}
+	if object.incomplete != "" {
+		object.Object.Snapshots = append(object.Object.Snapshots, drivers.SnapshotObject{ID: object.incomplete})
 	}
 	return object, nil
 }
@@ -265,6 +270,9 @@ func (p *memoryPool) DeleteSnapshot(ctx context.Context, id cairn.ReplicaID, epo
 		}
 		delete(o.snapshots, snap)
 		delete(o.orders, snap)
+		if o.incomplete == snap {
+			o.incomplete = ""
+		}
 		return nil
 	})
 	if errors.Is(err, cairn.ErrNotFound) {

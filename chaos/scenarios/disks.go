@@ -111,6 +111,10 @@ func (r *run) expectedPoolObjects(shares []*cairnv1.Share, snapshots []*cairnv1.
 				if snap.GetShare() != share.GetId() {
 					continue
 				}
+				// An interrupted receive remains until the standby is copied again.
+				if path := filepath.Join(replica.GetId(), "work", snap.GetId()); awaitsOperator(replica) && slices.Contains(have[replica.GetNode()], path) {
+					want[replica.GetNode()] = append(want[replica.GetNode()], path)
+				}
 				// A snapshot can be older than the replica's checksums.
 				if path := filepath.Join(sums, "snapshots", snap.GetId()); slices.Contains(have[replica.GetNode()], path) {
 					want[replica.GetNode()] = append(want[replica.GetNode()], path)
