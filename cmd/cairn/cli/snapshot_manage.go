@@ -16,7 +16,7 @@ func (a *App) newSnapshotManageCmd() *cobra.Command {
 	cmd := a.newCommand(commandSpec{
 		use: "manage", args: []arg{anyShareArg, {name: "OBJECT"}}, short: "Manage an existing snapshot on the pool",
 		long: `Import a snapshot of a share that was created outside Cairn, with the pool's own tools. OBJECT is its name there, without the
-name of the share's dataset. This works on ZFS pools, for shares with one replica.`,
+name of the share's dataset. This works on ZFS, btrfs and thin LVM pools, for shares with one replica.`,
 		example:  "cairn snapshot manage docs autosnap_2026-01-01_00:00:01_daily --name new-year",
 		features: withOutput | withProject | withDryRun | withWait | withVolumes,
 		run: func(ctx context.Context, r *runner, args []string) error {
