@@ -127,6 +127,7 @@ var (
 	errWriteFailed  = fmt.Errorf("a disk has failed a write: %w", cairn.ErrUnavailable)
 	errLocked       = fmt.Errorf("another LVM command holds the lock: %w", syscall.EAGAIN)
 	errNoTarget     = fmt.Errorf("a kernel module is not loaded; run: modprobe -a dm-snapshot dm-thin-pool: %w", cairn.ErrUnavailable)
+	errOriginActive = errors.New("another program has activated the volume")
 	// errThinIDsExhausted means that LVM has assigned maxThinID.
 	errThinIDsExhausted = fmt.Errorf("LVM has no device IDs left in this thin pool; move its volumes to a new one: %w", cairn.ErrNoSpace)
 )
@@ -151,6 +152,7 @@ var messages = tool.Messages{
 	{regexp.MustCompile(`Names (starting|including) "[^"]*" are reserved|invalid characters|name "[^"]*" is too long|is invalid`), cairn.ErrInvalid},
 	{regexp.MustCompile(`(?i)free space in (thin )?pool \S+ reached threshold|insufficient (suitable )?(free|allocatable) (space|extents)|No space left on device`), cairn.ErrNoSpace},
 	{writeFailure, errWriteFailed},
+	{regexp.MustCompile(`origin volumes can be resized only while inactive`), errOriginActive},
 	{regexp.MustCompile(`Cannot find free device_id`), errThinIDsExhausted},
 	{regexp.MustCompile(`Failed to find logical volume|Logical volume \S+ not found in volume group|Existing logical volume "[^"]*" not found|Snapshot origin LV \S+ not found`), errVolumeNotFound},
 }

@@ -313,14 +313,21 @@ func (o *op) addZeroedExtents(v volume, to int64) error {
 		if err := o.runLVM("lvremove", "-f", "--config", "devices/issue_discards=0", o.lvPath(tempName)); err != nil {
 			return err
 		}
-		// Deactivate the volume only just before lvextend. The system reactivates all volumes
-		// whenever it discovers their disks, which could undo an earlier deactivation.
-		if hasSnapshots {
-			if err := o.runLVM("lvchange", "-a", "n", path); err != nil {
-				return fmt.Errorf("%s: %w", mustBeIdleMessage, err)
+		extend := func() error {
+			if hasSnapshots {
+				if err := o.runLVM("lvchange", "-a", "n", path); err != nil {
+					return fmt.Errorf("%s: %w", mustBeIdleMessage, err)
+				}
 			}
+			return o.runLVM("lvextend", append([]string{"-L", formatBytes(to), path}, parts...)...)
 		}
-		return o.runLVM("lvextend", append([]string{"-L", formatBytes(to), path}, parts...)...)
+		// The system activates all volumes whenever it discovers their disks, which can undo the
+		// deactivation. A later resize would have to write all the zeros again.
+		err := extend()
+		if errors.Is(err, errOriginActive) {
+			err = extend()
+		}
+		return err
 	})
 	if hasSnapshots {
 		err = errors.Join(err, o.runLVM("lvchange", "-a", "y", path))

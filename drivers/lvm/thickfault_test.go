@@ -86,6 +86,24 @@ func TestResizeFailsIfZeroedExtentsAreTaken(t *testing.T) {
 	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
 }
 
+func TestResizeSurvivesActivationByTheSystem(t *testing.T) {
+	var l fixture
+	wasActivated := false
+	l, p := newThickFixture(t, func(name string, do func() error) error {
+		if strings.HasPrefix(name, "lvextend") && !wasActivated {
+			wasActivated = true
+			_, err := l.m.runLVM("lvchange", "-a", "y", "data/r1")
+			must(t, err)
+		}
+		return do()
+	})
+	must(t, p.Resize(t.Context(), "r1", 1, 2*gib))
+	object, err := p.Stat(t.Context(), "r1")
+	if must(t, err); object.Size != 2*gib || !object.Ready || !wasActivated {
+		t.Errorf("got %+v, want a ready volume of 2 GiB", object)
+	}
+}
+
 // An interrupted Create of a large volume resumes instead of starting over.
 func TestThickCreateResumes(t *testing.T) {
 	m, _, remove := newSimMachine(t, 0)
