@@ -115,6 +115,9 @@ const (
 	CauseOrphanKind Cause = "ORPHAN_KIND"
 	// The node still has replicas. Reason: IN_USE.
 	CauseNodeNotEmpty Cause = "NODE_NOT_EMPTY"
+	// The node has the active replica of a share or volume that has another replica. Reason:
+	// PRECONDITION.
+	CauseNodeIsActive Cause = "NODE_HAS_ACTIVE_REPLICA"
 	// A member has the name in the join token. Reason: EXISTS.
 	CauseNodeIsMember Cause = "NODE_IS_MEMBER"
 	// The node cannot confirm that its state is current. Reason: UNAVAILABLE, TIMEOUT.
@@ -181,6 +184,7 @@ func Causes() map[Cause][]string {
 		CauseNoOrphan:          {"pool"},
 		CauseOrphanKind:        {"kind"},
 		CauseNodeNotEmpty:      {"node"},
+		CauseNodeIsActive:      {"resource", "project"},
 		CauseNodeIsMember:      {"node"},
 		CauseNoCurrentState:    nil,
 		CauseRotationRunning:   nil,

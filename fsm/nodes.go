@@ -298,7 +298,8 @@ func (c *RemoveNode) apply(tx *Tx) (string, error) {
 		case share.Status == cairn.StatusCreating:
 			return "", wrapf(cairn.ErrPrecondition, "node %s: %s is being created there; delete it first", node.Name, share.Ref())
 		case share.Status == cairn.StatusAvailable:
-			return "", wrapf(cairn.ErrPrecondition, "node %s: has the active replica of %s; promote another replica first", node.Name, share.Ref())
+			return "", cairn.CauseNodeIsActive.Wrap(wrapf(cairn.ErrPrecondition, "node %s: has the active replica of %s; promote another replica first",
+				node.Name, share.Ref()), share.Ref(), share.Project)
 		}
 	}
 	for _, r := range replicas {

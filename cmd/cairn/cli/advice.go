@@ -57,6 +57,7 @@ var causeAdvice = map[cairn.Cause]string{
 	cairn.CauseNoOrphan:          "an operator can see: `cairn pool objects {pool}`",
 	cairn.CauseOrphanKind:        "an operator can use `cairn {kind} manage`",
 	cairn.CauseNodeNotEmpty:      "see: `cairn node retire --help`",
+	cairn.CauseNodeIsActive:      "see: `cairn why {resource} --project {project}`",
 	cairn.CauseNodeIsMember:      "add --rejoin",
 	cairn.CauseNoCurrentState:    "add --stale",
 	cairn.CauseRotationRunning:   "an administrator can run: `cairn cluster ca finish`",
