@@ -1,6 +1,7 @@
 package pools
 
 import (
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,8 +58,12 @@ func TestFailedWriteRetainsTheOldMarkerFile(t *testing.T) {
 	if names, err := ListOpenedBefore(p.dataDir); err != nil || !slices.Equal(names, []string{"data"}) {
 		t.Errorf("pools = %q, %v; want only data", names, err)
 	}
-	p.Config.Path = "/proc"
+	var log strings.Builder
+	p.Config.Path, p.Config.Logger = "/proc", slog.New(slog.NewTextHandler(&log, nil))
 	mustSucceed(t, p.recordUse())
+	if !strings.Contains(log.String(), "no space left") {
+		t.Errorf("log = %q, want the failed write", &log)
+	}
 	if mount, err := readEarlierMount(p.dataDir, "data"); err != nil || mount != cairn.MountParent {
 		t.Errorf("marker file says %q, %v; want %q", mount, err, cairn.MountParent)
 	}

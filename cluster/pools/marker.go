@@ -128,17 +128,20 @@ func (p *Pool) recordUse() error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("record the pool in the data directory: %w", err)
 	}
-	// Rewrite the marker file only if its content changes. Ignore a rewrite that fails on a full
-	// system disk, so that the pool stays available.
+	// Rewrite the marker file only if its content changes.
 	path := filepath.Join(dir, p.Config.Name)
 	old, readErr := os.ReadFile(path)
 	if readErr == nil && string(old) == text {
 		return nil
 	}
 	// The write is atomic, because an empty file would say that the pool is on the system disk.
-	err = record.WriteFile(path, []byte(text), 0o600)
-	if err != nil && (readErr != nil || !errors.Is(err, unix.ENOSPC)) {
+	switch err := record.WriteFile(path, []byte(text), 0o600); {
+	case err == nil:
+	case readErr != nil || !errors.Is(err, unix.ENOSPC):
 		return fmt.Errorf("record the pool in the data directory: %w", err)
+	case p.Config.Logger != nil: // A full system disk must not make a known pool unavailable.
+		p.Config.Logger.Warn("pool: cannot record how its disk is mounted; free space in the data directory, and restart the server",
+			"pool", p.Config.Name, "error", err)
 	}
 	return nil
 }

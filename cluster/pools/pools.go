@@ -33,6 +33,8 @@ type Config struct {
 	Mount func(context.Context) error
 	// Replaced, if not nil, is called when Replace has created the pool on a new disk.
 	Replaced func()
+	// Logger, if not nil, receives the failures that leave the pool available.
+	Logger *slog.Logger
 	// Open opens the driver. If used is true, the pool has existed before, and Open must not create
 	// it.
 	Open func(ctx context.Context, id cairn.PoolID, used bool) (drivers.Pool, error)

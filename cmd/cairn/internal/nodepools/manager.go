@@ -117,7 +117,7 @@ func (m *Manager) Open(ctx context.Context) error {
 
 func (m *Manager) newPoolConfig(spec Spec) pools.Config {
 	return pools.Config{
-		Name: spec.Name, Driver: spec.Driver, Path: spec.Path(), IsAdded: spec.Storage.IsAdded,
+		Name: spec.Name, Driver: spec.Driver, Path: spec.Path(), IsAdded: spec.Storage.IsAdded, Logger: m.Logger,
 		Mount: func(ctx context.Context) error {
 			if spec.Storage.UUID == "" {
 				return nil
