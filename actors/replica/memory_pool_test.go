@@ -17,8 +17,8 @@ import (
 	"github.com/cairn-storage/cairn/drivers/drivertest"
 )
 
-// memoryDisk is an in-memory disk. Every change to a replica is atomic, so objects are never
-// incomplete.
+// memoryDisk is an in-memory disk. Every change to a replica is atomic, so only a test can make an
+// object incomplete.
 type memoryDisk struct {
 	name       string
 	mu         sync.Mutex
