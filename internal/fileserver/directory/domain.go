@@ -217,7 +217,9 @@ func (m *Member) createDomainKeytab(ctx context.Context, c *controller) ([]byte,
 		return nil, err
 	}
 	keytab, err := createKeytab(func() error {
-		_, err := c.runAsMachine(ctx, "create the keytab", "keytab", "create", "--option=kerberos method=dedicated keytab", "--option=dedicated keytab file="+scratchKeytab)
+		// This needs more processor time than the join, so toolTimeout is too short on a busy node.
+		_, err := c.run(ctx, command{action: "create the keytab", user: c.machine, timeout: joinTimeout},
+			"keytab", "create", "--option=kerberos method=dedicated keytab", "--option=dedicated keytab file="+scratchKeytab, "--machine-pass")
 		return err
 	})
 	if err != nil {
