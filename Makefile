@@ -104,9 +104,9 @@ test-root: ## test with real daemons, LVM and packet filters (root)
 	$(GOTEST) -timeout 10m ./drivers/samba
 	CAIRN_TEST_ROOT=1 $(GOTEST) -count=1 -timeout 10m -run '^TestRoot' ./drivers/fence
 
-race: bin/.race/overlay.json ## run the unit tests under the race detector, with CHECKS cases of each property
+race: bin/.race/overlay.json ## run the unit tests under the race detector, with CHECKS cases of each property; RUN as for system-servers
 	CGO_ENABLED=1 GORACE="atexit_sleep_ms=0 suppressions='$(CURDIR)/cluster/race.supp'" RAPID_CHECKS=$(or $(CHECKS),25) \
-	  $(GOTEST) -race -overlay $< -timeout 30m -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
+	  $(GOTEST) -race -overlay $< -timeout 30m -run '^($(or $(RUN),.*))$$' -skip '$(NATIVE)|$(SWEEPS)' $(UNIT)
 
 lint: lint-scripts lint-workflows lint-console lint-api lint-go ## run all linters
 

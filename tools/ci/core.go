@@ -54,13 +54,28 @@ func racePackages(t *tree) []string {
 	})
 }
 
+func divide(tests []string, count int) [][]string {
+	shards := make([][]string, count)
+	for i, test := range tests {
+		shards[i%count] = append(shards[i%count], test)
+	}
+	return shards
+}
+
 func raceCheck(name string, dirs []string) check {
 	return check{name: "race/" + name, args: []string{"race", "UNIT=./" + strings.Join(dirs, " ./")}, isFrequent: true}
 }
 
-// raceSuites puts each package outside the core into the first group that contains it.
+// raceSuites puts each package outside the core into the first group that contains it. The
+// simulation is too slow for one unit, so its tests are divided.
 func raceSuites(t *tree) (all []suite) {
-	rest := without(racePackages(t), corePackages())
+	const virtual = "chaos/virtual"
+	for i, tests := range divide(slices.Sorted(slices.Values(t.packages[virtual].tests)), 4) {
+		c := raceCheck(fmt.Sprint("virtual/", i+1), []string{virtual})
+		c.args = append(c.args, "RUN="+strings.Join(tests, "|"))
+		all = append(all, suite{check: c, packages: []string{virtual}})
+	}
+	rest := without(racePackages(t), append(corePackages(), virtual))
 	for _, group := range []struct {
 		name  string
 		roots []string
@@ -97,11 +112,7 @@ func systemCheck(name string, tests []string) check {
 
 // systemSuites divides the tests outside the core. They read documents and files all over the tree.
 func systemSuites(t *tree) (all []suite) {
-	var shards [4][]string
-	for i, test := range without(systemTests(t), coreSystemTests()) {
-		shards[i%len(shards)] = append(shards[i%len(shards)], test)
-	}
-	for i, tests := range shards {
+	for i, tests := range divide(without(systemTests(t), coreSystemTests()), 4) {
 		all = append(all, suite{check: systemCheck(fmt.Sprint(i+1), tests), packages: []string{"systemtest"}, uses: []string{".", "docs", "deploy/proxmox"}})
 	}
 	browser := check{name: "system/browser", args: []string{"build", "console-test"}, retry: retryUnpassed, isFrequent: true}

@@ -108,7 +108,8 @@ func TestOwnFilesExcludeImports(t *testing.T) {
 func TestDivisionForgetsNoTest(t *testing.T) {
 	tree := loadRepository(t)
 	for name, recipe := range map[string]string{
-		"race": `go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}/{{end}}' $(UNIT) | sed "s|^$$(go list -m)|.|"`,
+		"race": `go list -f '{{if or .TestGoFiles .XTestGoFiles}}{{.ImportPath}}/{{end}}' $(UNIT) | sed "s|^$$(go list -m)|.|" | ` +
+			`grep -vx ./chaos/virtual/; grep -ohP '^func \K(?!TestMain\b)(Test|Example|Fuzz)\w*' chaos/virtual/*_test.go`,
 		"system": `go list -f '{{range .TestGoFiles}}{{$$.Dir}}/{{println .}}{{end}}{{range .XTestGoFiles}}{{$$.Dir}}/{{println .}}{{end}}' ./systemtest/... | ` +
 			`grep . | xargs -d '\n' grep -ohP '^func \K(?!TestMain\b)(Test|Example|Fuzz)\w*'`,
 	} {
