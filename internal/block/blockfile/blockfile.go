@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/cairn-storage/cairn"
+	"github.com/cairn-storage/cairn/drivers"
 )
 
 // File is an open file or block device. A volume never shrinks, so all I/O returns cairn.ErrCorrupt
@@ -54,8 +55,8 @@ func open(path string, readOnly, isExclusive bool) (File, error) {
 		return File{}, err
 	}
 	var system unix.Statfs_t
-	if err := IgnoringEINTR(func() error { return unix.Fstatfs(int(file.Fd()), &system) }); err != nil {
-		return File{}, errors.Join(fmt.Errorf("statfs: %w", err), file.Close())
+	if err := Control(file, "statfs", func(fd int) error { return unix.Fstatfs(fd, &system) }); err != nil {
+		return File{}, errors.Join(err, file.Close())
 	}
 	return newFile(file, block, info.Size(), system), nil
 }
@@ -120,8 +121,8 @@ func (f File) WriteAt(p []byte, offset int64) (written int, err error) {
 // SyncData makes all writes durable. fdatasync is sufficient: it persists the metadata needed to
 // read the data back, including block allocations, and flushes the disk's cache.
 func (f File) SyncData() error {
-	if err := IgnoringEINTR(func() error { return unix.Fdatasync(int(f.Fd())) }); err != nil {
-		return fmt.Errorf("fdatasync: %w", err)
+	if err := Control(f.File, "fdatasync", unix.Fdatasync); err != nil {
+		return err
 	}
 	return f.CheckLength()
 }
@@ -146,7 +147,7 @@ func (f File) Zero(offset, length int64, mayPunch, fast bool) error {
 		modes = []uint32{unix.FALLOC_FL_PUNCH_HOLE, unix.FALLOC_FL_ZERO_RANGE}
 	}
 	for _, mode := range modes {
-		err := IgnoringEINTR(func() error { return unix.Fallocate(int(f.Fd()), mode|unix.FALLOC_FL_KEEP_SIZE, offset, length) })
+		err := Fallocate(f.File, mode, drivers.Range{Start: offset, End: offset + length})
 		// A block device returns EINVAL for a range that is not block-aligned.
 		if !errors.Is(err, unix.EOPNOTSUPP) && (!f.IsBlock || !errors.Is(err, unix.EINVAL)) {
 			return err
@@ -173,15 +174,26 @@ func (f File) canOffloadZeros() bool {
 }
 
 func (f File) readQueueLimit(name string) (limit int64, err error) {
-	var st unix.Stat_t
-	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
-		return 0, fmt.Errorf("fstat: %w", err)
+	st, err := f.fstat()
+	if err != nil {
+		return 0, err
 	}
 	text, err := os.ReadFile(sysfsDevice(st.Rdev) + "/queue/" + name)
 	if err == nil {
 		_, err = fmt.Sscan(string(text), &limit)
 	}
 	return limit, err
+}
+
+func (f File) fstat() (st unix.Stat_t, err error) {
+	err = Control(f.File, "fstat", func(fd int) error { return unix.Fstat(fd, &st) })
+	return st, err
+}
+
+// Statx returns the attributes that mask selects.
+func (f File) Statx(mask int) (st unix.Statx_t, err error) {
+	err = Control(f.File, "statx", func(fd int) error { return unix.Statx(fd, "", unix.AT_EMPTY_PATH, mask, &st) })
+	return st, err
 }
 
 // IgnoringEINTR repeats a system call until no signal interrupts it.

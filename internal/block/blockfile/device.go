@@ -69,7 +69,11 @@ func (d *Device) TryRead(p []byte, offset int64) bool {
 	if d.lacksNoWait.Load() {
 		return false
 	}
-	n, err := unix.Preadv2(int(d.File.Fd()), [][]byte{p}, offset, unix.RWF_NOWAIT)
+	var n int
+	err := Control(d.File.File, "read", func(fd int) (err error) {
+		n, err = unix.Preadv2(fd, [][]byte{p}, offset, unix.RWF_NOWAIT)
+		return err
+	})
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		d.lacksNoWait.Store(true)
 	}

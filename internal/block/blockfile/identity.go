@@ -14,11 +14,9 @@ import (
 // FileID returns a value that differs for a copy of the file, and survives a reboot. It is empty for
 // a block device, and if the file system records no creation time.
 func (f File) FileID() (string, error) {
-	var st unix.Statx_t
-	if err := IgnoringEINTR(func() error {
-		return unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_BTIME, &st)
-	}); err != nil {
-		return "", fmt.Errorf("statx: %w", err)
+	st, err := f.Statx(unix.STATX_BTIME)
+	if err != nil {
+		return "", err
 	}
 	if f.IsBlock || st.Mask&unix.STATX_BTIME == 0 {
 		return "", nil
@@ -45,8 +43,8 @@ func (f File) CacheID() (uint64, error) {
 
 // findSysfsDir returns the directory of the device or the mounted file system, or "" if it has none.
 func (f File) findSysfsDir() (string, error) {
-	var st unix.Stat_t
-	if err := IgnoringEINTR(func() error { return unix.Fstat(int(f.Fd()), &st) }); err != nil {
+	st, err := f.fstat()
+	if err != nil {
 		return "", err
 	}
 	switch {
@@ -72,8 +70,13 @@ func sysfsDevice(number uint64) string {
 func BtrfsSysfsDir(f *os.File) (string, error) {
 	const fsInfo = 0x8400941f // BTRFS_IOC_FS_INFO
 	var info [1024]byte       // two uint64s, then the file system's UUID
-	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), fsInfo, uintptr(unsafe.Pointer(&info))); errno != 0 {
-		return "", errno
+	if err := Control(f, "query btrfs", func(fd int) error {
+		if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), fsInfo, uintptr(unsafe.Pointer(&info))); errno != 0 {
+			return errno
+		}
+		return nil
+	}); err != nil {
+		return "", err
 	}
 	id := info[16:32]
 	return fmt.Sprintf("/sys/fs/btrfs/%x-%x-%x-%x-%x", id[:4], id[4:6], id[6:8], id[8:10], id[10:]), nil

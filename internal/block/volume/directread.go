@@ -8,6 +8,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/cairn-storage/cairn/internal/block/blockfile"
 )
 
 // directAlignment satisfies O_DIRECT for all usual sector sizes.
@@ -18,7 +20,11 @@ const directAlignment = 4096
 func (s *Store) ReadDisk(p []byte, offset int64) error {
 	// The flag would affect all users of the store's descriptor, and a second one that stayed open
 	// would cost every idle volume.
-	file, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", s.File.Fd()), os.O_RDONLY|unix.O_DIRECT, 0)
+	var file *os.File
+	err := blockfile.Control(s.File.File, "reopen", func(fd int) (err error) {
+		file, err = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", fd), os.O_RDONLY|unix.O_DIRECT, 0)
+		return err
+	})
 	if err == nil {
 		defer file.Close()
 		if err := readAligned(file, p, offset); !errors.Is(err, unix.EINVAL) {

@@ -166,7 +166,7 @@ func (s *Store) DropCache() error {
 	if err := s.File.SyncData(); err != nil {
 		return err
 	}
-	return unix.Fadvise(int(s.File.Fd()), 0, 0, unix.FADV_DONTNEED)
+	return dropCache(s.File.File)
 }
 
 // CheckMaxSize returns cairn.ErrNotSupported if the file system has no files of that size. Linux

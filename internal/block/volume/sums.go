@@ -99,10 +99,12 @@ func (s *Store) CreateSums(ctx context.Context) (*Sums, error) {
 func (s *Sums) IsLost() bool { return isLost(s.File) }
 
 func isLost(f blockfile.File) bool {
+	if f.IsBlock {
+		return false
+	}
 	// Since Linux 6.13, a query of the timestamps makes the next write update the inode.
-	var stat unix.Statx_t
-	return errors.Is(f.CheckLength(), cairn.ErrCorrupt) ||
-		!f.IsBlock && unix.Statx(int(f.Fd()), "", unix.AT_EMPTY_PATH, unix.STATX_NLINK, &stat) == nil && stat.Nlink == 0
+	stat, err := f.Statx(unix.STATX_NLINK)
+	return err == nil && stat.Nlink == 0 || errors.Is(f.CheckLength(), cairn.ErrCorrupt)
 }
 
 // Grow implements mirror.SumStore.
