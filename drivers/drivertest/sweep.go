@@ -197,8 +197,12 @@ func sweepScenarios(t *testing.T, h Harness, seed uint64, inject func(s *sweeper
 			}
 			s := &sweepers[at]
 			*s = sweeper{t: t, h: h, sc: scenarios[at], every: pointRate, r: rand.New(rand.NewPCG(seed, uint64(at)))}
-			// Shards divide the points of every scenario, because a few scenarios have most of them.
-			s.isInShard = func(point int) bool { return shard.Has(at + point) }
+			// Two shards divide a scenario's points, because a few scenarios have most of them. Each
+			// further shard would repeat the run without faults, which costs half as much as a point.
+			s.isInShard = func(point int) bool { return shard.Has(2*at + point%2) }
+			if !s.isInShard(0) && !s.isInShard(1) {
+				return nil
+			}
 			s.injectFaultsIntoScenario(inject)
 			if s.report.Points > 0 {
 				swept.Add(1)

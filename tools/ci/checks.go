@@ -164,7 +164,7 @@ func nativePackages(t *tree) []string {
 func packageSuites(dir string, p *goPackage) (all []suite) {
 	shards := map[string]int{
 		"lab/deploy/lab": 15, "lab/drivers/nfs": 2, "lab/drivers/lvm": 2, "lab/drivers/zfs": 2,
-		"lab-sweep/actors/replica": 2, "lab-sweep/drivers/lvm": 12, "lab-sweep/drivers/zfs": 20,
+		"lab-sweep/actors/replica": 2, "lab-sweep/drivers/lvm": 12, "lab-sweep/drivers/zfs": 16,
 	}
 	lab := []string{"deploy/lab/lab", "deploy/lab/image", "deploy/lab/init", "deploy/lab/suite"}
 	if dir == "deploy/lab" {
