@@ -65,7 +65,7 @@ func (c *Client) Pull(ctx context.Context, node cairn.NodeID, request replica.Pu
 		return peerv1.NewReplicationServiceClient(conn).Pull(callCtx, message, grpc.ForceCodecV2(newCodec()))
 	})
 	if err != nil {
-		return replica.Offer{}, fmt.Errorf("pull from node %s: %w", node, err)
+		return replica.Offer{}, fmt.Errorf("pull: %w", err) // The caller knows the node's name.
 	}
 	if offer.Snapshot == "" {
 		return offer, nil

@@ -190,14 +190,6 @@ func (c copier) detachFromSource(ctx context.Context, pool drivers.Pool) error {
 	return volume.DeleteSnapshot(ctx, c.ref(row.Epoch), source)
 }
 
-// nodeName returns the node's name for messages, or its ID if the node is unknown.
-func (c copier) nodeName(id cairn.NodeID) string {
-	if node := c.view.Node(id); node != nil {
-		return node.Name
-	}
-	return string(id)
-}
-
 // offerCopy answers the pull request of a replica that is being created from a snapshot on this
 // node.
 func (a *Actor) offerCopy(ctx context.Context, view *fsm.View, row *cairn.Replica, request PullRequest) (Offer, SendFunc, error) {

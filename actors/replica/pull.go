@@ -74,7 +74,7 @@ func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again
 	// Do not pull while the active replica's node is down. The leader may already have queried this
 	// standby's progress for a failover, so that progress must not change.
 	if f.want.ActiveDown {
-		return false, fmt.Errorf("%w: node %s is down", errSource, f.want.ActiveNode)
+		return false, fmt.Errorf("%w: node %s is down", errSource, f.nodeName(f.want.ActiveNode))
 	}
 	if !ok || f.cfg.Puller == nil {
 		return false, fmt.Errorf("pool %s: cannot receive: %w", row.Pool, cairn.ErrNotSupported)
@@ -117,7 +117,7 @@ func (f *follower) pullNextSnapshot(ctx context.Context, rewind rewinder) (again
 	case localErr != nil:
 		return false, localErr
 	case err != nil:
-		return false, fmt.Errorf("%w from node %s: %w", errSource, f.want.ActiveNode, err)
+		return false, fmt.Errorf("%w from node %s: %w", errSource, f.nodeName(f.want.ActiveNode), err)
 	case offer.Snapshot != "" && !offer.Last:
 		return true, nil
 	}

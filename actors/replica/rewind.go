@@ -122,11 +122,11 @@ func (r rewinder) verifyCanRefetchSnapshots(ctx context.Context, have []cairn.Sn
 		})
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("%w from node %s, so the data here is kept: %w", errSource, r.want.ActiveNode, err)
+			return nil, fmt.Errorf("%w from node %s, so the data here is kept: %w", errSource, r.nodeName(r.want.ActiveNode), err)
 		case offer.Snapshot == "":
 			return sent, nil
 		case slices.Contains(request.Have, offer.Snapshot):
-			return nil, fmt.Errorf("%w from node %s: snapshot %s was offered twice", errSource, r.want.ActiveNode, offer.Snapshot)
+			return nil, fmt.Errorf("%w from node %s: snapshot %s was offered twice", errSource, r.nodeName(r.want.ActiveNode), offer.Snapshot)
 		}
 		sent, request.Have = append(sent, offer.Snapshot), append(request.Have, offer.Snapshot)
 		if newest == "" {

@@ -89,3 +89,11 @@ func (a *Actor) propose(ctx context.Context, c fsm.Command) error {
 func (a *Actor) commandMeta() fsm.Meta {
 	return fsm.Meta{At: a.cfg.Now().UnixNano(), Actor: "node/" + string(a.cfg.Node)}
 }
+
+// nodeName returns the node's name for messages, or its ID if the node is unknown.
+func (s *subject) nodeName(id cairn.NodeID) string {
+	if node := s.view.Node(id); node != nil {
+		return node.Name
+	}
+	return string(id)
+}
