@@ -94,7 +94,7 @@ func TestRetypeSaysWhyItRetainsItsOldReplica(t *testing.T) {
 }
 
 func TestHealthSaysHowToEndMoveAcrossDrivers(t *testing.T) {
-	zonedTest(t, "mmm", func(f *fixture, _ *Leader) {
+	repairTest(t, 3, func(f *fixture, start func() *Leader) {
 		f.changePool(1, func(p *cairn.Pool) {
 			p.Capabilities = slices.Insert(slices.Clone(p.Capabilities), 1, cairn.CapExchange)
 		})
@@ -105,6 +105,7 @@ func TestHealthSaysHowToEndMoveAcrossDrivers(t *testing.T) {
 		f.markNodeDown(2)
 		f.mustApply(&fsm.RemoveNode{Node: "n2", Force: true},
 			&fsm.MoveShare{Share: "a", Task: "move", From: "a-1", To: fsm.Placement{ID: "a-3", Pool: other.ID}, Held: true})
+		start() // Any earlier, the leader could replace the removed replica before the move begins.
 		f.reportReplica("a", 3, reportInSync)
 		advanceTime(rebuildAfter)
 		if got := fmt.Sprint(f.View().ShareConditions(f.View().Share("a"))); !strings.Contains(got, "the repair waits until you cut over or cancel task move") {
