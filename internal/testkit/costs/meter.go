@@ -76,7 +76,7 @@ func (m *Meter) serve(listener int) error {
 		if n == nil || err != nil {
 			return err
 		}
-		if yield := m.record(classify(n)); yield != nil && !mayLogProbe(n) {
+		if yield := m.record(classify(n)); yield != nil && !mayServeProbe(n) {
 			suspended.Go(func() { <-yield; resume(listener, n) })
 		} else {
 			resume(listener, n)
@@ -84,12 +84,20 @@ func (m *Meter) serve(listener int) error {
 	}
 }
 
-// mayLogProbe reports whether a call can append the host's write to a write log, or extend the log for it.
-// Suspending each of those calls would double the work that passes the request.
-func mayLogProbe(n *notification) bool {
+// mayServeProbe reports whether the host's write can be waiting for a call: one that appends it to a
+// write log, extends the log, or stamps the regions of a new era. Suspending each of those calls
+// would double the work that passes the request.
+func mayServeProbe(n *notification) bool {
 	const maxRecord, minExtension = 3 * ProbeSize, 120 << 10
 	_, path, _ := locateFile(fmt.Sprintf("/proc/%d/fd/%d", n.thread, n.args[0]))
-	return n.call == unix.SYS_PWRITE64 && strings.Contains(path, "mirror-log-") && (n.args[2] <= maxRecord || n.args[2] >= minExtension)
+	isWrite, length := n.call == unix.SYS_PWRITE64, n.args[2]
+	switch {
+	case strings.Contains(path, "mirror-log-"):
+		return isWrite && (length <= maxRecord || length >= minExtension)
+	case strings.HasPrefix(path, "mirror-") && !strings.HasPrefix(path, "mirror-sums-"):
+		return isWrite && length <= maxRecord || n.call == unix.SYS_FDATASYNC
+	}
+	return false
 }
 
 // locateFile splits the name of an open file into a part that identifies its node, and its path in
